@@ -18,10 +18,10 @@ import (
 	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -38,7 +38,7 @@ type accountExportCmd struct {
 }
 
 func (c *accountExportCmd) checkUsage() error {
-	_, err := provision.ParseExportLimit(string(c.Since), string(c.Until), c.MetadataOnly)
+	_, err := export.ParseLimit(string(c.Since), string(c.Until), c.MetadataOnly)
 	return exit.With(exit.Usage, err)
 }
 
@@ -51,7 +51,7 @@ type exported interface {
 }
 
 // Run writes to a temporary directory next to the target and renames it when the
-// export is complete.
+// exportRun is complete.
 func (c *accountExportCmd) Run(e *env, a adminClient) error {
 	if _, err := os.Lstat(c.Out); !errors.Is(err, os.ErrNotExist) {
 		return exit.Errorf(exit.NotAllowed, "%s is there already: nothing is written over", c.Out)
@@ -61,7 +61,7 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 
-	x := &export{e: e, bar: newProgress(e, "exported")}
+	x := &exportRun{e: e, bar: newProgress(e, "exported")}
 	err = x.writeAccount(c, a.ExportAccount, tmp)
 	x.bar.bar.end()
 	if err != nil {
@@ -94,7 +94,7 @@ func (c *accountExportCmd) Run(e *env, a adminClient) error {
 }
 
 // printSummary prints what was exported, and how the export is limited.
-func (c *accountExportCmd) printSummary(e *env, x *export) {
+func (c *accountExportCmd) printSummary(e *env, x *exportRun) {
 	var limits []string
 	if c.Since != "" {
 		limits = append(limits, "from "+string(c.Since)+" (UTC)")
@@ -115,7 +115,7 @@ func (c *accountExportCmd) printSummary(e *env, x *export) {
 }
 
 // nameMetadataFiles returns where an export of metadata describes the messages.
-func (x *export) nameMetadataFiles() string {
+func (x *exportRun) nameMetadataFiles() string {
 	if x.isPreserved {
 		return "messages.json and preserved/messages.json"
 	}
@@ -128,8 +128,8 @@ type exportStream = connect.ServerStreamForClient[adminpb.ExportAccountResponse]
 // exportCall is the method of the admin API.
 type exportCall func(context.Context, *adminpb.ExportAccountRequest) (*exportStream, error)
 
-// export is one run of the command.
-type export struct {
+// exportRun is one run of the command.
+type exportRun struct {
 	e        *env
 	bar      *progress
 	out      exported // nil in an export of metadata, which has no manifest either
@@ -144,10 +144,10 @@ type export struct {
 	messages, mailboxes, lost, total int
 	bytes                            int64
 
-	isPreserved bool // the node has sent provision.PreservationFile
+	isPreserved bool // the node has sent export.PreservationFile
 }
 
-func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) (err error) {
+func (x *exportRun) writeAccount(c *accountExportCmd, call exportCall, dir string) (err error) {
 	x.dir = dir
 	if c.MetadataOnly {
 		return x.receiveAccount(c, call)
@@ -169,7 +169,7 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 }
 
 // receiveAccount asks the node for the export and writes what it sends.
-func (x *export) receiveAccount(c *accountExportCmd, call exportCall) error {
+func (x *exportRun) receiveAccount(c *accountExportCmd, call exportCall) error {
 	st, err := call(x.e.ctx, &adminpb.ExportAccountRequest{
 		Address:      c.Address,
 		Since:        string(c.Since),
@@ -184,7 +184,7 @@ func (x *export) receiveAccount(c *accountExportCmd, call exportCall) error {
 }
 
 // takeStream writes all parts of the stream, and then the scripts.
-func (x *export) takeStream(st *exportStream) error {
+func (x *exportRun) takeStream(st *exportStream) error {
 	complete := false
 	for st.Receive() {
 		var err error
@@ -202,7 +202,7 @@ func (x *export) takeStream(st *exportStream) error {
 	return maildir.WriteScripts(x.dir, x.scripts)
 }
 
-func (x *export) closeFile() error {
+func (x *exportRun) closeFile() error {
 	if x.file == nil {
 		return nil
 	}
@@ -212,7 +212,7 @@ func (x *export) closeFile() error {
 }
 
 // createFile closes the current file and creates the next one.
-func (x *export) createFile(name string) (err error) {
+func (x *exportRun) createFile(name string) (err error) {
 	if !filepath.IsLocal(name) {
 		return errors.New("the export is garbled")
 	}
@@ -220,7 +220,7 @@ func (x *export) createFile(name string) (err error) {
 		x.lost++
 		x.bar.printNote("no node has the bodies of some messages; missing.json counts them")
 	}
-	if name == provision.PreservationFile {
+	if name == export.PreservationFile {
 		x.isPreserved = true
 		x.bar.printNote("the account is preserved: preserved/ has the mail that its user has deleted. " +
 			"Do not give that or audit.json to the user")
@@ -237,7 +237,7 @@ func (x *export) createFile(name string) (err error) {
 }
 
 // takePart takes one part of the stream; complete is true for the last.
-func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err error) {
+func (x *exportRun) takePart(r *adminpb.ExportAccountResponse) (complete bool, err error) {
 	switch p := r.Part.(type) {
 	case *adminpb.ExportAccountResponse_Mailbox_:
 		return false, x.beginMailbox(p.Mailbox)
@@ -273,7 +273,7 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (complete bool, err 
 	return false, nil
 }
 
-func (x *export) beginMailbox(m *adminpb.ExportAccountResponse_Mailbox) error {
+func (x *exportRun) beginMailbox(m *adminpb.ExportAccountResponse_Mailbox) error {
 	x.box = migrate.Mailbox{
 		Name:        m.Name,
 		UIDValidity: m.UidValidity,
@@ -294,7 +294,7 @@ func (x *export) beginMailbox(m *adminpb.ExportAccountResponse_Mailbox) error {
 	return x.manifest.writeLine(line)
 }
 
-func (x *export) beginMessage(m *adminpb.ExportAccountResponse_Message) error {
+func (x *exportRun) beginMessage(m *adminpb.ExportAccountResponse_Message) error {
 	x.msg = &migrate.Message{
 		UID:      m.Uid,
 		UIDL:     m.Uidl,
@@ -311,7 +311,7 @@ func (x *export) beginMessage(m *adminpb.ExportAccountResponse_Message) error {
 }
 
 // addBytes extends the current message, and writes it once it is complete.
-func (x *export) addBytes(b []byte) error {
+func (x *exportRun) addBytes(b []byte) error {
 	if x.msg == nil || len(b) > x.missing {
 		return errors.New("the export is garbled")
 	}
@@ -324,7 +324,7 @@ func (x *export) addBytes(b []byte) error {
 }
 
 // writeMessage writes a message that is complete.
-func (x *export) writeMessage() error {
+func (x *exportRun) writeMessage() error {
 	m := x.msg
 	x.msg = nil
 	_, lost, err := x.out.Message(m)

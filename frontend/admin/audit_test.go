@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
@@ -108,7 +109,7 @@ func newServer(s *storetest.Stack, c *connected) *Server {
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
 		Clients: clients, Provision: rules, Billing: billing.New(rules, s.Now),
-		Access: access.New(rules, nil, s.Now),
+		Access: access.New(rules, nil, s.Now), Exporter: export.New(rules, nil),
 	})
 }
 

@@ -11,7 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -26,7 +26,7 @@ const octetsAtATime = 256 << 10
 func (s *Server) ExportAccount(
 	ctx context.Context, r *adminpb.ExportAccountRequest, st *connect.ServerStream[adminpb.ExportAccountResponse],
 ) error {
-	limit, err := provision.ParseExportLimit(r.Since, r.Until, r.MetadataOnly)
+	limit, err := export.ParseLimit(r.Since, r.Until, r.MetadataOnly)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (s *Server) ExportAccount(
 			return err
 		}
 	}
-	described, err := s.c.Provision.Exporter.WriteData(ctx, a, limit, func(name string) (io.Writer, error) {
+	described, err := s.c.Exporter.WriteData(ctx, a, limit, func(name string) (io.Writer, error) {
 		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
 	})
 	if err != nil {
@@ -72,7 +72,7 @@ func (s *Server) ExportAccount(
 }
 
 func exportMailboxes(
-	ctx context.Context, a *lookup.Account, limit provision.ExportLimit,
+	ctx context.Context, a *lookup.Account, limit export.Limit,
 	st *connect.ServerStream[adminpb.ExportAccountResponse],
 ) error {
 	boxes, _, err := a.Mailboxes()
@@ -90,7 +90,7 @@ func exportMailboxes(
 // exportMailbox sends a mailbox. It holds no view while sending, so it omits messages
 // that are expunged meanwhile.
 func exportMailbox(
-	ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, limit provision.ExportLimit,
+	ctx context.Context, a *lookup.Account, m *mailstore.Mailbox, limit export.Limit,
 	st *connect.ServerStream[adminpb.ExportAccountResponse],
 ) error {
 	count, err := limit.CountMessages(a, m)
@@ -116,8 +116,8 @@ func exportMailbox(
 			return err
 		}
 	}
-	list := limit.FilterMessages(provision.ListMailbox(m.ID))
-	return provision.ReadMessages(ctx, a, list, func(msg *mailstore.Message, b *lookup.Body) error {
+	list := limit.FilterMessages(export.ListMailbox(m.ID))
+	return export.ReadMessages(ctx, a, list, func(msg *mailstore.Message, b *lookup.Body) error {
 		if m.Name != lookup.Inbox {
 			return exportMessage(msg, "", b, st)
 		}

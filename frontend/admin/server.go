@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/billing"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/provision/token"
@@ -55,8 +56,9 @@ type Config struct {
 	// Provision has the rules for accounts, addresses and domains.
 	Provision *provision.Rules
 	// Access has the rules for passwords and logins.
-	Access *access.Service
-	Tokens token.Table
+	Access   *access.Service
+	Exporter *export.Exporter
+	Tokens   token.Table
 	// Billing applies the events of Stripe.
 	Billing *billing.Service
 	// Pseudonym returns the name of an address in the mail log.

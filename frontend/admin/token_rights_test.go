@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/sweep"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -156,7 +157,7 @@ func TestTokenKeepsUndeleteTimeOfHiddenMail(t *testing.T) {
 	r.check(r.srv.c.Provision.Plans.SetPlan(t.Context(), "basic", func(*lookup.Plan) {}))
 	wantTime := func(when string, want time.Duration) {
 		t.Helper()
-		r.check(r.srv.c.Provision.Sweeper.Sweep(t.Context()))
+		r.check(sweep.New(r.srv.c.Provision).Sweep(t.Context()))
 		if hidden, err := a.ReadUndelete(); err != nil || hidden.Keep != want {
 			t.Fatalf("%s, the undelete time is %v, %v; want %v", when, hidden.Keep, err, want)
 		}

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/sweep"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -252,7 +253,7 @@ func TestCloseWithoutUndoTimeKeeps(t *testing.T) {
 	r.want("ok", secret, "CloseAccount", anna)
 	for range 3 {
 		r.Advance(1000 * time.Hour)
-		_, err := r.srv.c.Provision.Sweeper.Sweep(t.Context())
+		_, err := sweep.New(r.srv.c.Provision).Sweep(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,8 +20,10 @@ import (
 	"altmail.se/altmail/frontend/billing/stripe"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/sweep"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -39,6 +41,7 @@ type shop struct {
 	*testing.T
 	*Service
 	rules       *provision.Rules
+	sweeper     *sweep.Sweeper
 	ctx         context.Context
 	store       *storetest.Stack
 	policy      provision.Policy
@@ -88,7 +91,8 @@ func newShop(t *testing.T) *shop {
 	})
 	s.Service = New(rules, store.Now)
 	s.rules = rules
-	rules.Sweeper.SweepPayments = s.SweepItems
+	s.sweeper = sweep.New(rules)
+	s.sweeper.SweepPayments = s.SweepItems
 	s.root = store.AddAccount(postmaster, "secret")
 	s.check(s.Commit.SetPostmaster(s.ctx, s.root))
 	s.check(s.SetSecrets(s.ctx, []string{secret}))
@@ -194,7 +198,7 @@ func (s *shop) pass(d time.Duration) {
 	s.store.Advance(d)
 	s.check(s.Commit.AddDomain(s.ctx, "example.org")) // any entry moves the state's time
 	for range 3 {
-		must(s.rules.Sweeper.Sweep(s.ctx))
+		must(s.sweeper.Sweep(s.ctx))
 	}
 }
 
@@ -238,7 +242,7 @@ func (s *shop) readInbox(id mailstore.AccountID) (texts []string) {
 	list := func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
 		return v.Messages(box.ID, []mailstore.Range{{First: first, Last: box.UIDNext}}, fn)
 	}
-	s.check(provision.ReadMessages(s.ctx, a, list, func(_ *mailstore.Message, b *lookup.Body) error {
+	s.check(export.ReadMessages(s.ctx, a, list, func(_ *mailstore.Message, b *lookup.Body) error {
 		m := must(mail.ReadMessage(io.NewSectionReader(b, 0, b.Size())))
 		text := must(io.ReadAll(quotedprintable.NewReader(m.Body)))
 		texts = append(texts, m.Header.Get("Subject")+"\n"+string(text))

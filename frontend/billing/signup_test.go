@@ -105,7 +105,7 @@ func TestPaymentOvertakesErasure(t *testing.T) {
 		}
 		return nil
 	}
-	must(s.rules.Sweeper.Sweep(s.ctx))
+	must(s.sweeper.Sweep(s.ctx))
 	if !paid {
 		t.Fatal("the sweep did nothing")
 	}

@@ -80,7 +80,7 @@ func (s *Accounts) AddAccount(ctx context.Context, n NewAccount) (existed bool, 
 	if err := n.checkPassword(); err != nil {
 		return false, nil, err
 	}
-	if err := s.Directory.checkMajority(ctx); err != nil {
+	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return false, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
@@ -106,7 +106,7 @@ func (s *Accounts) AddAccount(ctx context.Context, n NewAccount) (existed bool, 
 
 // prepareAccount returns the command that creates an account, with the policy's defaults filled in.
 func (s *Accounts) prepareAccount(n NewAccount) (commit.AddAccount, error) {
-	policy := s.Settings.readPolicy()
+	policy := s.Settings.ReadPolicy()
 	add := commit.AddAccount{
 		Address:       n.Address,
 		Password:      n.Password,

@@ -229,7 +229,7 @@ func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, add
 			return err
 		}
 		alias := c.Aliases[key]
-		if !alias.Claimed && off != alias.Off && s.Settings.readPolicy().isReserved(key) {
+		if !alias.Claimed && off != alias.Off && s.Settings.ReadPolicy().isReserved(key) {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
 		return editAlias(c, address, &note, &off)
@@ -279,7 +279,7 @@ func (s *Addresses) ReleaseAlias(ctx context.Context, id mailstore.AccountID, ad
 // removeAlias makes a change remove and reserve an address. Its note, targets and senders go with it.
 func (s *Addresses) removeAlias(c *commit.AccountChange, stored string) {
 	c.Remove = stored
-	c.Reservation = s.Settings.readPolicy().Reservation
+	c.Reservation = s.Settings.ReadPolicy().Reservation
 }
 
 // SetOwnForward replaces the targets of one of a user's addresses. Ending a forward is allowed

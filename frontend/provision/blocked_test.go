@@ -1,10 +1,8 @@
 package provision
 
 import (
-	"fmt"
 	"testing"
 
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -49,19 +47,4 @@ func FuzzParseSender(f *testing.F) {
 			t.Errorf("%q gives %q", text, sender)
 		}
 	})
-}
-
-func TestBlockedSendersAreBounded(t *testing.T) {
-	s := newShop(t)
-	s.is(s.Commit.ChangePreferences(s.ctx, s.anna, func(p *lookup.Preferences) error {
-		for i := range MaxBlocked {
-			p.Blocked = append(p.Blocked, fmt.Sprintf("s%04d@example.com", i))
-		}
-		return nil
-	}), nil)
-	s.is(s.Mailboxes.BlockSender(s.ctx, s.anna, "s0001@example.com"), nil)
-	s.is(s.Mailboxes.BlockSender(s.ctx, s.anna, "example.net"), mailstore.ErrLimit)
-	s.is(s.Mailboxes.UnblockSender(s.ctx, s.anna, "S0001@example.com"), nil)
-	s.is(s.Mailboxes.UnblockSender(s.ctx, s.anna, "s0001@example.com"), mailstore.ErrNoAddress)
-	s.is(s.Mailboxes.BlockSender(s.ctx, s.anna, "example.net"), nil)
 }

@@ -17,19 +17,19 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// recordBroadcasts names the cluster's record that holds a list of broadcast. Frozen.
-const recordBroadcasts = "broadcasts"
+// RecordBroadcasts names the cluster's record that holds a list of BroadcastProgress. Frozen.
+const RecordBroadcasts = "broadcasts"
 
 const (
 	// MaxBroadcast bounds the text of a broadcast, in bytes.
 	MaxBroadcast   = 32 << 10
 	maxSubject     = 200 // bytes
 	maxBroadcasts  = 100 // that are remembered
-	broadcastBatch = 250 // accounts that share one body
+	BroadcastBatch = 250 // accounts that share one body
 	// broadcastMemory is how long the same broadcast is not sent again.
 	broadcastMemory = 7 * 24 * time.Hour
-	// abandonedAfter is the time without progress after which Run continues a broadcast.
-	abandonedAfter = 20 * time.Second
+	// AbandonedAfter is the time without progress after which the sweep continues a broadcast.
+	AbandonedAfter = 20 * time.Second
 )
 
 // Broadcasts sends one mail to many accounts.
@@ -53,8 +53,8 @@ type Broadcast struct {
 	Domain string `json:"domain,omitempty"`
 }
 
-// broadcast is the progress of a Broadcast. The JSON is frozen.
-type broadcast struct {
+// BroadcastProgress is the progress of a Broadcast. The JSON is frozen.
+type BroadcastProgress struct {
 	Broadcast           // zero once it is done
 	ID        string    `json:"id"`
 	Began     time.Time `json:"began"`
@@ -66,23 +66,23 @@ type broadcast struct {
 }
 
 // SendBroadcast stores a mail in the INBOX of accounts, as NotifyUser does, and returns their
-// number. Run completes it if it is interrupted. For a week, the same broadcast is not sent again.
+// number. The sweep completes it if it is interrupted. For a week, the same broadcast is not sent again.
 func (s *Broadcasts) SendBroadcast(ctx context.Context, b Broadcast) (accounts int, notes []string, err error) {
 	b, err = s.checkBroadcast(ctx, b)
 	if err != nil {
 		return 0, nil, err
 	}
-	now, _ := s.Settings.readClock()
+	now, _ := s.Settings.ReadClock()
 	id := fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", []string{b.Subject, b.Text, b.Plan, b.Domain})))
-	err = commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
-		*all = slices.DeleteFunc(*all, func(x broadcast) bool {
-			return !x.isRunning() && now.Sub(x.Began) > broadcastMemory
+	err = commit.ChangeRecord(ctx, s.Commit, RecordBroadcasts, func(all *[]BroadcastProgress) error {
+		*all = slices.DeleteFunc(*all, func(x BroadcastProgress) bool {
+			return !x.IsRunning() && now.Sub(x.Began) > broadcastMemory
 		})
 		if earlier := findBroadcast(*all, id); earlier != nil {
 			notes = []string{"this broadcast began at " + formatTime(earlier.Began) + "; no account gets it twice"}
 			return nil
 		}
-		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, broadcast.isRunning) {
+		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, BroadcastProgress.IsRunning) {
 			return mailstore.NewError(mailstore.ErrLimit,
 				"another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
 		}
@@ -93,25 +93,25 @@ func (s *Broadcasts) SendBroadcast(ctx context.Context, b Broadcast) (accounts i
 		if len(batch) == 0 {
 			return mailstore.NewError(mailstore.ErrNoAccount, "no account matches; see altmail account list")
 		}
-		*all = append(*all, broadcast{Broadcast: b, ID: id, Began: now, Updated: now, Batch: batch})
+		*all = append(*all, BroadcastProgress{Broadcast: b, ID: id, Began: now, Updated: now, Batch: batch})
 		return nil
 	})
 	if err != nil {
 		return 0, nil, err
 	}
 
-	accounts, err = s.finishBroadcast(ctx, id)
+	accounts, err = s.FinishBroadcast(ctx, id)
 	if err != nil {
 		return accounts, notes, fmt.Errorf("the broadcast has begun and will be finished automatically: %w", err)
 	}
 	return accounts, notes, nil
 }
 
-// isRunning reports whether some accounts are yet to get the broadcast.
-func (b broadcast) isRunning() bool { return len(b.Batch) > 0 }
+// IsRunning reports whether some accounts are yet to get the broadcast.
+func (b BroadcastProgress) IsRunning() bool { return len(b.Batch) > 0 }
 
 // findBroadcast returns the element of all that has an id, or nil.
-func findBroadcast(all []broadcast, id string) *broadcast {
+func findBroadcast(all []BroadcastProgress, id string) *BroadcastProgress {
 	for i := range all {
 		if all[i].ID == id {
 			return &all[i]
@@ -130,7 +130,7 @@ func (s *Broadcasts) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast
 			"a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8",
 			maxSubject, MaxBroadcast>>10)
 	}
-	if err := s.Directory.checkMajority(ctx); err != nil {
+	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return Broadcast{}, err
 	}
 	if b.Plan != "" {
@@ -152,7 +152,7 @@ func (s *Broadcasts) checkBroadcast(ctx context.Context, b Broadcast) (Broadcast
 func (s *Broadcasts) selectBatch(ctx context.Context, b Broadcast, after mailstore.AccountID) ([]mailstore.AccountID, error) {
 	var batch []mailstore.AccountID
 	for {
-		page, err := s.Lookup.Accounts(after, broadcastBatch)
+		page, err := s.Lookup.Accounts(after, BroadcastBatch)
 		if err != nil {
 			return nil, err
 		}
@@ -168,7 +168,7 @@ func (s *Broadcasts) selectBatch(ctx context.Context, b Broadcast, after mailsto
 			if selected {
 				batch = append(batch, i.ID)
 			}
-			if len(batch) == broadcastBatch {
+			if len(batch) == BroadcastBatch {
 				return batch, nil
 			}
 		}
@@ -194,27 +194,27 @@ func (s *Broadcasts) isSelected(ctx context.Context, b Broadcast, i lookup.Accou
 	return terms.Plan == b.Plan, nil
 }
 
-// finishBroadcast delivers the remaining batches of a broadcast, and returns its number of accounts.
-func (s *Broadcasts) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
+// FinishBroadcast delivers the remaining batches of a broadcast, and returns its number of accounts.
+func (s *Broadcasts) FinishBroadcast(ctx context.Context, id string) (accounts int, err error) {
 	more := true
-	deliverNext := func(ctx context.Context, all []broadcast) error {
+	deliverNext := func(ctx context.Context, all []BroadcastProgress) error {
 		b := findBroadcast(all, id)
 		if b == nil {
 			more = false
 			return nil
 		}
-		if b.isRunning() {
+		if b.IsRunning() {
 			if err := s.deliverBatch(ctx, b); err != nil {
 				return err
 			}
 		}
 		accounts = b.Count
-		more = b.isRunning()
+		more = b.IsRunning()
 		return nil
 	}
 	for more {
 		ctx, cancel := context.WithTimeout(ctx, addTimeout)
-		err := commit.ChangeRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
+		err := commit.ChangeRecord(ctx, s.Commit, RecordBroadcasts, func(all *[]BroadcastProgress) error {
 			return deliverNext(ctx, *all)
 		})
 		cancel()
@@ -226,7 +226,7 @@ func (s *Broadcasts) finishBroadcast(ctx context.Context, id string) (accounts i
 }
 
 // deliverBatch delivers a broadcast's batch and selects the next.
-func (s *Broadcasts) deliverBatch(ctx context.Context, b *broadcast) error {
+func (s *Broadcasts) deliverBatch(ctx context.Context, b *BroadcastProgress) error {
 	domains, err := s.Lookup.ListDomainNames()
 	if err != nil {
 		return err
@@ -246,7 +246,7 @@ func (s *Broadcasts) deliverBatch(ctx context.Context, b *broadcast) error {
 	for n, id := range b.Batch {
 		to[n] = commit.Recipient{Account: id, Prefix: []byte(noticePrefix)}
 	}
-	op := deriveOp(fmt.Sprint(b.ID, b.Began.Unix(), b.Batch[0]))
+	op := DeriveOp(fmt.Sprint(b.ID, b.Began.Unix(), b.Batch[0]))
 	for n, err := range s.Commit.Deliver(ctx, op, &m, to) {
 		switch {
 		case err == nil:
@@ -257,12 +257,12 @@ func (s *Broadcasts) deliverBatch(ctx context.Context, b *broadcast) error {
 			return err
 		}
 	}
-	b.Updated, _ = s.Settings.readClock()
+	b.Updated, _ = s.Settings.ReadClock()
 	b.Batch, err = s.selectBatch(ctx, b.Broadcast, b.Batch[len(b.Batch)-1])
 	if err != nil {
 		return err
 	}
-	if !b.isRunning() {
+	if !b.IsRunning() {
 		b.Broadcast = Broadcast{}
 	}
 	return nil

@@ -143,7 +143,7 @@ func (s *Addresses) listObjections(ctx context.Context, c claim) ([]*objection, 
 	if isUnusual(c) {
 		out = append(out, unusualName)
 	}
-	if s.Settings.readPolicy().isReserved(c.address) {
+	if s.Settings.ReadPolicy().isReserved(c.address) {
 		out = append(out, reservedName)
 	}
 	if !c.by.isOperator() && !slices.Contains(s.listOpenDomains(ctx, c, public), domain) {
@@ -178,14 +178,14 @@ func (s *Addresses) listPublicDomains() ([]string, error) {
 	if own == "" {
 		postmaster, err := s.Lookup.Postmaster()
 		if errors.Is(err, mailstore.ErrNoAddress) {
-			return s.Settings.readPolicy().AliasDomains, nil
+			return s.Settings.ReadPolicy().AliasDomains, nil
 		}
 		if err != nil {
 			return nil, err
 		}
 		own = lookup.RecipientDomain(postmaster.Address)
 	}
-	return append([]string{own}, s.Settings.readPolicy().AliasDomains...), nil
+	return append([]string{own}, s.Settings.ReadPolicy().AliasDomains...), nil
 }
 
 // listOpenDomains returns the domains in which a user or a token may ask for an address. Any other
@@ -205,7 +205,7 @@ func (s *Addresses) listOpenDomains(ctx context.Context, c claim, public []strin
 
 // listUserDomains returns the domain of an account's main address, and those for aliases.
 func (s *Addresses) listUserDomains(i lookup.AccountInfo) []string {
-	return append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.Settings.readPolicy().AliasDomains...)
+	return append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.Settings.ReadPolicy().AliasDomains...)
 }
 
 // isCaughtByOther reports whether another account than id has a domain's catch-all.

@@ -46,7 +46,7 @@ func (s *Closures) CloseAccount(ctx context.Context, address string, operator bo
 	var out Closed
 	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-			now, err := s.Settings.readConditions()
+			now, err := s.Settings.ReadSituation()
 			if err != nil {
 				return err
 			}
@@ -238,7 +238,7 @@ func (s *Closures) refuseIfQueued(ctx context.Context, id mailstore.AccountID, a
 // eraseUnlessPreserved begins an account's erasure. If the account is preserved, the operator gets a
 // refusal. For a token it is closed and concealed instead.
 func (s *Closures) eraseUnlessPreserved(ctx context.Context, id mailstore.AccountID, address string) error {
-	err := s.Commit.EraseAccount(ctx, id, s.Settings.readPolicy().Reservation)
+	err := s.Commit.EraseAccount(ctx, id, s.Settings.ReadPolicy().Reservation)
 	if !errors.Is(err, mailstore.ErrNotPermitted) {
 		return err
 	}

@@ -34,9 +34,9 @@ func (s *Directory) Find(ctx context.Context, address string) (lookup.AccountInf
 	return i, audit.About(ctx, i.ID, address)
 }
 
-// checkMajority brings the directory up to date. It detects a missing majority early, even
+// CheckMajority brings the directory up to date. It detects a missing majority early, even
 // if the rest of the call may take longer.
-func (s *Directory) checkMajority(ctx context.Context) error {
+func (s *Directory) CheckMajority(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.Lookup.SyncDirectory(ctx)
@@ -49,7 +49,7 @@ func (s *Directory) Resolve(ctx context.Context, address string) (lookup.Account
 		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNoAddress,
 			"name the account by a whole address, like anna@example.org")
 	}
-	if err := s.checkMajority(ctx); err != nil {
+	if err := s.CheckMajority(ctx); err != nil {
 		return lookup.AccountInfo{}, err
 	}
 	i, err := s.findAccount(ctx, address)
@@ -161,7 +161,7 @@ func (s *Directory) isPostmaster(id mailstore.AccountID) bool {
 
 // openOwn opens an account for its user, with the directory up to date.
 func (s *Directory) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.AccountInfo, error) {
-	if err := s.checkMajority(ctx); err != nil {
+	if err := s.CheckMajority(ctx); err != nil {
 		return nil, lookup.AccountInfo{}, err
 	}
 	i, err := s.Lookup.AccountByID(id)
@@ -211,8 +211,8 @@ func (s *Directory) BeginAudit(ctx context.Context, id mailstore.AccountID, verb
 	return ctx
 }
 
-// isInterruption reports whether the work for other accounts would fail too.
-func isInterruption(ctx context.Context, err error) bool {
+// IsInterruption reports whether the work for other accounts would fail too.
+func IsInterruption(ctx context.Context, err error) bool {
 	if ctx.Err() != nil {
 		return true
 	}

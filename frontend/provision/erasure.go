@@ -43,37 +43,37 @@ func (s *Closures) setPause(ctx context.Context, reason string) error {
 	return commit.SetRecord(ctx, s.Commit, lookup.RecordErasurePaused, reason)
 }
 
-// closedAccount is a closed account as the sweep found it.
-type closedAccount struct {
-	info  lookup.AccountInfo
-	terms lookup.Terms
+// ClosedAccount is a closed account as the sweep found it.
+type ClosedAccount struct {
+	Info  lookup.AccountInfo
+	Terms lookup.Terms
 }
 
-// sweepClosed erases a closed account if its time has come and it has no queued mail, which must be
+// SweepClosed erases a closed account if its time has come and it has no queued mail, which must be
 // delivered or returned first (P10). It returns when to look again, or zero.
-func (s *Closures) sweepClosed(ctx context.Context, now conditions, a closedAccount) (due time.Time, err error) {
-	if !now.mayErase(a.terms, a.info.Suspended) {
-		if a.terms.Closure.Erasure.After(now.time) {
-			return a.terms.Closure.Erasure, nil
+func (s *Closures) SweepClosed(ctx context.Context, now Situation, a ClosedAccount) (due time.Time, err error) {
+	if !now.mayErase(a.Terms, a.Info.Suspended) {
+		if a.Terms.Closure.Erasure.After(now.Time) {
+			return a.Terms.Closure.Erasure, nil
 		}
 		return time.Time{}, nil
 	}
-	id := a.info.ID
+	id := a.Info.ID
 	err = s.refuseIfQueued(ctx, id, id.String())
 	if errors.Is(err, mailstore.ErrNotPermitted) {
-		return now.time.Add(time.Minute), nil
+		return now.Time.Add(time.Minute), nil
 	}
 	if err != nil {
 		return time.Time{}, err
 	}
-	if a.terms.IsPreserved() {
+	if a.Terms.IsPreserved() {
 		return time.Time{}, s.Preservations.concealAccount(ctx, a)
 	}
-	if !a.terms.IsPending() { // strangers must not fill the audit log
-		ctx = s.Directory.BeginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
+	if !a.Terms.IsPending() { // strangers must not fill the audit log
+		ctx = s.Directory.BeginAudit(ctx, id, "account erase", "closed by "+a.Terms.Closure.By)
 	}
 	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		now, err := s.Settings.confirmConditions(ctx, c)
+		now, err := s.Settings.confirmSituation(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -85,15 +85,15 @@ func (s *Closures) sweepClosed(ctx context.Context, now conditions, a closedAcco
 	})
 }
 
-// announceClosures mails the times of erasure to the operator, and then to each user. An account's
+// AnnounceClosures mails the times of erasure to the operator, and then to each user. An account's
 // time to undo begins only when both mails are stored.
-func (s *Closures) announceClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+func (s *Closures) AnnounceClosures(ctx context.Context, now Situation, closed []ClosedAccount) error {
 	err := s.Notifier.checkPostmaster(ctx)
 	if err != nil {
 		return err
 	}
-	slices.SortFunc(closed, func(a, b closedAccount) int {
-		return strings.Compare(a.info.Addresses[0], b.info.Addresses[0])
+	slices.SortFunc(closed, func(a, b ClosedAccount) int {
+		return strings.Compare(a.Info.Addresses[0], b.Info.Addresses[0])
 	})
 	var failures []error
 	for batch := range slices.Chunk(closed, maxReported) {
@@ -103,11 +103,11 @@ func (s *Closures) announceClosures(ctx context.Context, now conditions, closed 
 		}
 		for _, a := range batch {
 			err := s.announceClosure(ctx, now, a)
-			if isInterruption(ctx, err) {
+			if IsInterruption(ctx, err) {
 				return errors.Join(err, ctx.Err())
 			}
 			if err != nil {
-				failures = append(failures, fmt.Errorf("account %v: %w", a.info.ID, err))
+				failures = append(failures, fmt.Errorf("account %v: %w", a.Info.ID, err))
 			}
 		}
 	}
@@ -121,21 +121,21 @@ func (p Policy) identifyAnnouncement(t lookup.Terms, suspended bool) string {
 }
 
 // reportClosures sends the operator one mail about closed accounts.
-func (s *Closures) reportClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+func (s *Closures) reportClosures(ctx context.Context, now Situation, closed []ClosedAccount) error {
 	var text, id strings.Builder
 	text.WriteString("These accounts are closed. Erasure destroys all their mail, and cannot be undone.\n\n")
 	for _, a := range closed {
-		t := a.terms
-		fmt.Fprintf(&text, "%s, closed by %s", a.info.Addresses[0], t.Closure.By)
+		t := a.Terms
+		fmt.Fprintf(&text, "%s, closed by %s", a.Info.Addresses[0], t.Closure.By)
 		if !t.PaidUntil.IsZero() {
 			fmt.Fprintf(&text, ", paid until %s", t.PaidUntil.Format(time.DateOnly))
 		}
 		if t.IsPreserved() {
 			fmt.Fprintf(&text, ", kept while %s", explainPreservation(t))
 		}
-		reason := now.policy.explainKeeping(t, a.info.Suspended)
+		reason := now.policy.explainKeeping(t, a.Info.Suspended)
 		if reason == "" {
-			erasure := now.policy.findErasure(t, a.info.Suspended, now.waitStart)
+			erasure := now.policy.findErasure(t, a.Info.Suspended, now.WaitStart)
 			fmt.Fprintf(&text, ": erasure at %s\n", formatTime(erasure))
 		} else {
 			fmt.Fprintf(&text, ": kept, because %s\n", reason)
@@ -143,7 +143,7 @@ func (s *Closures) reportClosures(ctx context.Context, now conditions, closed []
 		if t.Renews {
 			text.WriteString("  Its subscription still renews. Cancel that in the billing system.\n")
 		}
-		id.WriteString(now.policy.identifyAnnouncement(t, a.info.Suspended))
+		id.WriteString(now.policy.identifyAnnouncement(t, a.Info.Suspended))
 	}
 	text.WriteString("\nTo stop all erasures: altmail erasure pause\n" +
 		"To keep one account: altmail account reopen ADDRESS\n" +
@@ -154,22 +154,22 @@ func (s *Closures) reportClosures(ctx context.Context, now conditions, closed []
 
 // announceClosure mails the time of erasure to the user, under the conditions that the operator's
 // mail was made with.
-func (s *Closures) announceClosure(ctx context.Context, now conditions, reported closedAccount) error {
+func (s *Closures) announceClosure(ctx context.Context, now Situation, reported ClosedAccount) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return s.Commit.ChangeAccount(ctx, reported.info.ID, func(c *commit.AccountChange) error {
+	return s.Commit.ChangeAccount(ctx, reported.Info.ID, func(c *commit.AccountChange) error {
 		closure := &c.Terms.Closure
-		if closure.By == "" || closure.Notice != reported.terms.Closure.Notice {
+		if closure.By == "" || closure.Notice != reported.Terms.Closure.Notice {
 			return nil // the operator's mail was not about this close
 		}
-		op := deriveOp(c.Info.ID.String() + now.policy.identifyAnnouncement(c.Terms, reported.info.Suspended))
+		op := DeriveOp(c.Info.ID.String() + now.policy.identifyAnnouncement(c.Terms, reported.Info.Suspended))
 		closure.Notice = rand.Text()
 		isFirst := closure.Announced.IsZero()
-		closure.Announced = s.Settings.findWaitStart()
-		closure.Incarnation = now.incarnation
-		closure.Erasure = now.policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
+		closure.Announced = s.Settings.FindWaitStart()
+		closure.Incarnation = now.Incarnation
+		closure.Erasure = now.policy.findErasure(c.Terms, reported.Info.Suspended, closure.Announced)
 		if isFirst || closure.Promised.IsZero() {
-			closure.Promised = findLatest(closure.Promised, closure.Erasure)
+			closure.Promised = FindLatest(closure.Promised, closure.Erasure)
 		}
 		if closure.Concealed {
 			return nil // to its user, the account is erased already

@@ -109,13 +109,13 @@ func (s *Mailboxes) changeFolders(
 
 // applyExpiryChoice records the choice for a folder, unless it is nil or the present one.
 func (s *Mailboxes) applyExpiryChoice(
-	settings *lookup.FolderSettings, folder expiringFolder, choice *ExpiryChoice, usersPlan *lookup.Plan,
+	settings *lookup.FolderSettings, folder ExpiringFolder, choice *ExpiryChoice, usersPlan *lookup.Plan,
 ) error {
-	e := folder.findExpiry(settings)
+	e := folder.FindExpiry(settings)
 	if choice == nil || choice.isInForce(*e) {
 		return nil
 	}
-	now, err := s.Settings.readConditions()
+	now, err := s.Settings.ReadSituation()
 	if err != nil {
 		return err
 	}
@@ -123,8 +123,8 @@ func (s *Mailboxes) applyExpiryChoice(
 	if choice.FollowPlan {
 		e.After = nil
 		if byUser {
-			known := folder.findInPlan(*usersPlan)
-			*e = lookup.Expiry{Known: known, Since: now.waitStart, Incarnation: now.incarnation, Notices: e.Notices}
+			known := folder.FindInPlan(*usersPlan)
+			*e = lookup.Expiry{Known: known, Since: now.WaitStart, Incarnation: now.Incarnation, Notices: e.Notices}
 		}
 		return nil
 	}
@@ -134,7 +134,7 @@ func (s *Mailboxes) applyExpiryChoice(
 	}
 	e.After = new(choice.After)
 	if byUser || choice.After == 0 {
-		*e = lookup.Expiry{After: e.After, Known: choice.After, Incarnation: now.incarnation, Notices: e.Notices}
+		*e = lookup.Expiry{After: e.After, Known: choice.After, Incarnation: now.Incarnation, Notices: e.Notices}
 	}
 	return nil
 }
@@ -147,26 +147,27 @@ func (c ExpiryChoice) isInForce(e lookup.Expiry) bool {
 	return e.After != nil && *e.After == c.After
 }
 
-// expiringFolder is a kind of mailbox whose messages can expire.
-type expiringFolder struct {
-	use        mailstore.SpecialUse
-	name       string
-	findExpiry func(*lookup.FolderSettings) *lookup.Expiry
-	findInPlan func(lookup.Plan) time.Duration
+// ExpiringFolder is a kind of mailbox whose messages can expire.
+type ExpiringFolder struct {
+	Use        mailstore.SpecialUse
+	Name       string
+	FindExpiry func(*lookup.FolderSettings) *lookup.Expiry
+	FindInPlan func(lookup.Plan) time.Duration
 }
 
 var (
-	trashFolder = expiringFolder{
-		use:        mailstore.UseTrash,
-		name:       "Trash",
-		findExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Trash },
-		findInPlan: func(p lookup.Plan) time.Duration { return p.ExpireTrash },
+	trashFolder = ExpiringFolder{
+		Use:        mailstore.UseTrash,
+		Name:       "Trash",
+		FindExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Trash },
+		FindInPlan: func(p lookup.Plan) time.Duration { return p.ExpireTrash },
 	}
-	junkFolder = expiringFolder{
-		use:        mailstore.UseJunk,
-		name:       "Junk",
-		findExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Junk },
-		findInPlan: func(p lookup.Plan) time.Duration { return p.ExpireJunk },
+	junkFolder = ExpiringFolder{
+		Use:        mailstore.UseJunk,
+		Name:       "Junk",
+		FindExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Junk },
+		FindInPlan: func(p lookup.Plan) time.Duration { return p.ExpireJunk },
 	}
-	expiringFolders = []expiringFolder{trashFolder, junkFolder}
+	// ExpiringFolders lists Trash and Junk.
+	ExpiringFolders = []ExpiringFolder{trashFolder, junkFolder}
 )

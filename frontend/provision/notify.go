@@ -40,8 +40,8 @@ type Notifier struct {
 	replacedOps sync.Map // see queueNotice; emptied when a sweep has left nothing to repeat
 }
 
-// deriveOp returns the operation id of a notice, which is the same at every node and attempt.
-func deriveOp(id string) cluster.OpID {
+// DeriveOp returns the operation id of a notice, which is the same at every node and attempt.
+func DeriveOp(id string) cluster.OpID {
 	sum := sha256.Sum256([]byte("notice " + id))
 	return cluster.OpID(sum[:16])
 }
@@ -51,7 +51,7 @@ const noticePrefix = "Return-Path: <>\r\n"
 
 // composeNotice returns a mail from the postmaster of the provider's domain, or else of the fallback.
 func (s *Notifier) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
-	now := s.Settings.findWaitStart()
+	now := s.Settings.FindWaitStart()
 	from := cmp.Or(s.Domains.DescribeProvider().Domain, fallback)
 	oneLine := strings.Join(strings.Fields(subject), " ")
 	return ingest.Message(sieve.ComposeNotice(s.Settings.DescribeBrand(), from, to, oneLine, text, now))
@@ -105,8 +105,8 @@ func (s *Notifier) checkPostmaster(ctx context.Context) error {
 func (s *Notifier) NotifyOperator(ctx context.Context, id, subject, text string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	op := deriveOp(id)
-	contact := s.Settings.readPolicy().Contact
+	op := DeriveOp(id)
+	contact := s.Settings.ReadPolicy().Contact
 	if contact != "" {
 		return s.queueNotice(op, func(op cluster.OpID) error { return s.Alert(ctx, op, contact, subject, text) })
 	}
@@ -169,9 +169,9 @@ func (s *Notifier) deliverNotice(
 	return s.forwardNotice(ctx, op, a, &m, targets)
 }
 
-// deliverAdvice is deliverNotice with forward, for a notice that must not wait for the queue or the
+// DeliverAdvice is deliverNotice with forward, for a notice that must not wait for the queue or the
 // default postmaster. If it cannot be forwarded, it is only in the INBOX.
-func (s *Notifier) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string) error {
+func (s *Notifier) DeliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string) error {
 	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
 	if err != nil {
 		return err
@@ -185,7 +185,7 @@ func (s *Notifier) deliverAdvice(ctx context.Context, op cluster.OpID, a *lookup
 		targets = nil
 	}
 	err = errors.Join(listErr, s.forwardNotice(ctx, op, a, &m, targets))
-	if err == nil || isInterruption(ctx, err) {
+	if err == nil || IsInterruption(ctx, err) {
 		return err
 	}
 	s.Log.Warn("could not forward a notice; it is in the user's INBOX", "account", a.ID(), "err", err)
@@ -228,6 +228,6 @@ func (s *Notifier) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) 
 	return err
 }
 
-// forgetAttempts drops the operation ids that replace those of refused notices. Call it when no
+// ForgetAttempts drops the operation ids that replace those of refused notices. Call it when no
 // notice is left to repeat.
-func (s *Notifier) forgetAttempts() { s.replacedOps.Clear() }
+func (s *Notifier) ForgetAttempts() { s.replacedOps.Clear() }

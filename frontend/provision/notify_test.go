@@ -1,4 +1,4 @@
-package provision
+package provision_test
 
 import (
 	"bytes"
@@ -7,18 +7,21 @@ import (
 	"net/mail"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 func TestNoticeNamesProvider(t *testing.T) {
 	s := newShop(t)
 	for _, name := range []string{`A" <evil@example.com>, "B`, strings.Repeat("郵", 33)} {
-		s.policy.Provider = Provider{Name: name, TermsURL: "https://example.org/?a=" + strings.Repeat("b", 200)}
-		notice, err := s.Notifier.composeNotice("example.org", "<"+anna+">", "Subject", "Text.\n")
-		s.is(err, nil)
+		s.Policy.Provider = provision.Provider{Name: name, TermsURL: "https://example.org/?a=" + strings.Repeat("b", 200)}
+		notice, err := provision.ComposeNotice(s.Notifier, "example.org", "<"+anna+">", "Subject", "Text.\n")
+		s.Is(err, nil)
 		m, err := mail.ReadMessage(bytes.NewReader(notice.Raw))
-		s.is(err, nil)
+		s.Is(err, nil)
 		from, err := mail.ParseAddress(m.Header.Get("From"))
-		s.is(err, nil)
+		s.Is(err, nil)
 		if *from != (mail.Address{Name: name, Address: "postmaster@example.org"}) {
 			t.Errorf("From: %v", from)
 		}
@@ -26,8 +29,8 @@ func TestNoticeNamesProvider(t *testing.T) {
 			t.Errorf("Message-ID: %s", id)
 		}
 		text, err := io.ReadAll(quotedprintable.NewReader(m.Body))
-		s.is(err, nil)
-		if string(text) != "Text.\r\n"+s.policy.Provider.FormatFooter() {
+		s.Is(err, nil)
+		if string(text) != "Text.\r\n"+s.Policy.Provider.FormatFooter() {
 			t.Errorf("text: %q", text)
 		}
 	}
@@ -37,9 +40,9 @@ func TestNoticeNamesProvider(t *testing.T) {
 func TestRepeatedNoticeWithOtherFooterIsStoredOnce(t *testing.T) {
 	s := newShop(t)
 	for _, name := range []string{"Old", "A new and longer name"} {
-		s.policy.Provider.Name = name
-		s.is(s.Notifier.deliverNotice(s.ctx, deriveOp("one"), s.store.Open(s.anna), "Subject", "Text.", true), nil)
+		s.Policy.Provider.Name = name
+		s.Is(provision.DeliverNotice(s.Notifier, s.ctx, provision.DeriveOp("one"), s.Store.Open(s.Anna), "Subject", "Text.", true), nil)
 	}
-	s.expectNotices(1)
-	s.store.Check()
+	s.ExpectStep(s.Anna, lookup.StepNone, 1)
+	s.Store.Check()
 }

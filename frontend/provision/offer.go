@@ -139,13 +139,13 @@ func (s *Plans) DescribeCheckout(id mailstore.AccountID, t lookup.Terms) (Checko
 		return Checkout{}, err
 	}
 	var out Checkout
-	provider := s.Settings.readPolicy().Provider
+	provider := s.Settings.ReadPolicy().Provider
 	if t.Renews || (len(offers) > 0 && t.Customer != "") {
 		out.ManageURL = provider.PaymentURL
 	} else if len(offers) == 0 {
 		out.PayURL = provider.PaymentURL
 	}
-	now, _ := s.Settings.readClock()
+	now, _ := s.Settings.ReadClock()
 	isDue := t.IsPending() || t.Unpaid.Step != lookup.StepNone
 	if !isDue && t.PaidUntil.IsZero() {
 		return Checkout{ManageURL: out.ManageURL}, nil
@@ -264,7 +264,7 @@ func (s *Plans) explainRenewal(t lookup.Terms) string {
 		return ""
 	}
 	const text = "\nYour subscription still renews, because closing the account does not cancel it. "
-	if manage := s.Settings.readPolicy().Provider.PaymentURL; manage != "" {
+	if manage := s.Settings.ReadPolicy().Provider.PaymentURL; manage != "" {
 		return text + "Cancel it here:\n" + manage + "\n"
 	}
 	return text + "To cancel it, " + s.Settings.referToSupport() + "\n"

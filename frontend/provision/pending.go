@@ -34,7 +34,7 @@ type Pending struct {
 // paused (see lookup.Reader.ReadErasurePause). Accounts whose terms are damaged take no automatic step,
 // and are left out.
 func (s *Closures) ListPending(ctx context.Context) (pending []Pending, pause string, err error) {
-	err = s.Directory.checkMajority(ctx)
+	err = s.Directory.CheckMajority(ctx)
 	if err != nil {
 		return nil, "", err
 	}
@@ -43,7 +43,7 @@ func (s *Closures) ListPending(ctx context.Context) (pending []Pending, pause st
 
 // readPending is ListPending from this node's state.
 func (s *Closures) readPending() (pending []Pending, pause string, err error) {
-	now, err := s.Settings.readConditions()
+	now, err := s.Settings.ReadSituation()
 	if err != nil {
 		return nil, "", err
 	}
@@ -79,7 +79,7 @@ func (s *Closures) readPending() (pending []Pending, pause string, err error) {
 		})
 	}
 	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })
-	return pending, now.pause, nil
+	return pending, now.Pause, nil
 }
 
 // erasureSummary caches the lines of cluster status, because making them reads all accounts.

@@ -53,7 +53,7 @@ func (s *Plans) findPlan(name string) (lookup.Plan, error) {
 
 // ListPlans returns the plans and the number of accounts that have each.
 func (s *Plans) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, error) {
-	if err := s.Directory.checkMajority(ctx); err != nil {
+	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return nil, nil, err
 	}
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
@@ -66,7 +66,7 @@ func (s *Plans) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, er
 }
 
 // SetPlan creates or changes a plan. A new plan begins with what accounts without a plan get.
-// SetPlan then updates the plan's accounts; Run completes that if it takes too long or fails.
+// SetPlan then updates the plan's accounts; the sweep completes that if it takes too long or fails.
 func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan)) (notes []string, err error) {
 	if !planName.MatchString(name) || name == None {
 		return nil, mailstore.NewError(mailstore.ErrBadName,
@@ -74,7 +74,7 @@ func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	policy := s.Settings.readPolicy()
+	policy := s.Settings.ReadPolicy()
 	err = s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
 		p, ok := plans[name]
 		if !ok {
@@ -102,7 +102,7 @@ func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan
 	return nil, nil
 }
 
-// applyPlanToAll calls applyPlan for all accounts that have the named plan.
+// applyPlanToAll calls ApplyPlan for all accounts that have the named plan.
 func (s *Plans) applyPlanToAll(ctx context.Context, name string) error {
 	all, err := s.Lookup.ListTerms()
 	if err != nil {
@@ -112,20 +112,20 @@ func (s *Plans) applyPlanToAll(ctx context.Context, name string) error {
 		if t.Plan != name {
 			continue
 		}
-		if err := s.applyPlan(ctx, id, t); err != nil {
+		if err := s.ApplyPlan(ctx, id, t); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// applyPlan copies the changed values of an account's plan to the account.
-func (s *Plans) applyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
+// ApplyPlan copies the changed values of an account's plan to the account.
+func (s *Plans) ApplyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
 	p, err := s.findPlan(t.Plan)
 	if err != nil {
 		return err
 	}
-	if t.Copied == listCopied(p) {
+	if t.Copied == ListCopied(p) {
 		return nil
 	}
 	// The mail group comes first, because nothing would repeat this step later.
@@ -145,19 +145,19 @@ func (s *Plans) applyPlan(ctx context.Context, id mailstore.AccountID, t lookup.
 		if c.QuotaBytes == c.Terms.Copied.Quota { // otherwise the operator has set the account's own
 			c.QuotaBytes = p.Quota
 		}
-		c.Terms.Copied = listCopied(p)
+		c.Terms.Copied = ListCopied(p)
 		return nil
 	})
 }
 
-// listCopied returns those values of a plan that each of its accounts keeps a copy of.
-func listCopied(p lookup.Plan) lookup.Copied {
+// ListCopied returns those values of a plan that each of its accounts keeps a copy of.
+func ListCopied(p lookup.Plan) lookup.Copied {
 	return lookup.Copied{Quota: p.Quota, Undelete: p.Undelete}
 }
 
 // RemovePlan removes a plan that nothing uses. Removing it twice is no error.
 func (s *Plans) RemovePlan(ctx context.Context, name string) error {
-	if name == s.Settings.readPolicy().DefaultPlan {
+	if name == s.Settings.ReadPolicy().DefaultPlan {
 		return mailstore.NewError(mailstore.ErrNotPermitted,
 			"new accounts get the plan %s; first run: altmail config unset accounts.default_plan", name)
 	}

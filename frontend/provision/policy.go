@@ -57,7 +57,7 @@ type Provider = brand.Provider
 
 // DescribeBrand returns the provider's current name and links.
 func (s *Settings) DescribeBrand() Provider {
-	provider := s.readPolicy().Provider
+	provider := s.ReadPolicy().Provider
 	isOn, err := s.IsBillingOn()
 	if isOn && err == nil { // in doubt, the other links still help
 		provider.CheckoutURL = s.findPageIfOn()
@@ -71,15 +71,16 @@ type Schedule struct {
 	RemindBefore, ReadOnlyAfter, DeferAfter, CloseAfter time.Duration
 }
 
-func (s *Settings) readPolicy() Policy {
+// ReadPolicy returns the current settings for accounts.
+func (s *Settings) ReadPolicy() Policy {
 	if s.Policy == nil {
 		return Policy{}
 	}
 	return s.Policy()
 }
 
-// readClock returns the cluster's time and incarnation.
-func (s *Settings) readClock() (now time.Time, incarnation string) {
+// ReadClock returns the cluster's time and incarnation.
+func (s *Settings) ReadClock() (now time.Time, incarnation string) {
 	now = time.Now()
 	if s.Clock != nil {
 		now, incarnation = s.Clock()
@@ -87,14 +88,14 @@ func (s *Settings) readClock() (now time.Time, incarnation string) {
 	return now.UTC().Truncate(time.Second), incarnation
 }
 
-// findWaitStart returns the time from which a wait that begins now is counted. That is the later of
+// FindWaitStart returns the time from which a wait that begins now is counted. That is the later of
 // the cluster's time and the wall clock, so that the wait stays whole when the former catches up.
-func (s *Settings) findWaitStart() time.Time {
-	now, _ := s.readClock()
+func (s *Settings) FindWaitStart() time.Time {
+	now, _ := s.ReadClock()
 	if s.WallClock == nil {
 		return now
 	}
-	return findLatest(now, s.WallClock().UTC().Truncate(time.Second))
+	return FindLatest(now, s.WallClock().UTC().Truncate(time.Second))
 }
 
 // formatTime returns a time for the operator.
@@ -125,16 +126,16 @@ func (s *Settings) findPageIfOn() string {
 
 // referToSupport returns the end of a sentence that leads the user to the provider.
 func (s *Settings) referToSupport() string {
-	support := s.readPolicy().Provider.SupportURL
+	support := s.ReadPolicy().Provider.SupportURL
 	if support == "" {
 		return "reply to this mail."
 	}
 	return "contact your provider:\n" + strings.TrimPrefix(support, "mailto:")
 }
 
-// referToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
+// ReferToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
 // advice is a sentence without its full stop.
-func (s *Settings) referToFolders(advice string) string {
+func (s *Settings) ReferToFolders(advice string) string {
 	page := s.findPageIfOn()
 	if page == "" {
 		return "\n" + advice + " with the help of your provider.\n"
@@ -146,5 +147,5 @@ func (s *Settings) findAliasLimit(allowed lookup.Allowance) int {
 	if allowed.HasPlan {
 		return allowed.Aliases
 	}
-	return s.readPolicy().Aliases
+	return s.ReadPolicy().Aliases
 }

@@ -56,7 +56,7 @@ func (s *Preservations) parseLastDay(text string) (time.Time, error) {
 	if err != nil || day.Year() > 2200 {
 		return time.Time{}, mailstore.NewError(mailstore.ErrBadName, "%.40q is not a date such as 2027-01-31", text)
 	}
-	if !s.Settings.findWaitStart().Before(findDayEnd(day)) {
+	if !s.Settings.FindWaitStart().Before(findDayEnd(day)) {
 		return time.Time{}, mailstore.NewError(mailstore.ErrBadName, "%s (UTC) has passed", text)
 	}
 	return day, nil
@@ -91,8 +91,8 @@ func (s *Preservations) PreserveAccount(ctx context.Context, address, until, rea
 				"%s is preserved until %s, and an earlier date could void another order; to end that early, use --end",
 				address, p.Until.Format(time.DateOnly))
 		}
-		now, _ := s.Settings.readClock()
-		c.Terms.Withholding = renewWithholding(c.Terms, now, findLatest(c.Terms.Withholding.Until, lastDay))
+		now, _ := s.Settings.ReadClock()
+		c.Terms.Withholding = renewWithholding(c.Terms, now, FindLatest(c.Terms.Withholding.Until, lastDay))
 		if !c.Terms.IsPreserved() {
 			p.Since = now
 		}
@@ -134,28 +134,28 @@ func (s *Preservations) changePreservation(
 	})
 }
 
-// sweepPreservation ends a preservation whose last day has passed. It does not during a pause,
+// SweepPreservation ends a preservation whose last day has passed. It does not during a pause,
 // because a restore may have lost an extension. No automatic step may destroy mail during a
 // pause (H25). It returns when to look again, or zero.
-func (s *Preservations) sweepPreservation(
-	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
+func (s *Preservations) SweepPreservation(
+	ctx context.Context, now Situation, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {
 	if !t.IsPreserved() {
 		return time.Time{}, s.dropPreservedLogins(ctx, id, t)
 	}
-	if now.pause != "" {
+	if now.Pause != "" {
 		return time.Time{}, nil
 	}
-	if end := findDayEnd(t.Preservation.Until); now.time.Before(end) {
+	if end := findDayEnd(t.Preservation.Until); now.Time.Before(end) {
 		return end, nil
 	}
 	ctx = s.Directory.BeginAudit(ctx, id, preserveVerb, "ended on its date")
 	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		now, err := s.Settings.confirmConditions(ctx, c)
+		now, err := s.Settings.confirmSituation(ctx, c)
 		if err != nil {
 			return err
 		}
-		if now.pause == "" && !now.time.Before(findDayEnd(c.Terms.Preservation.Until)) {
+		if now.Pause == "" && !now.Time.Before(findDayEnd(c.Terms.Preservation.Until)) {
 			c.Terms.Preservation = lookup.Preservation{}
 		}
 		return nil
@@ -181,13 +181,13 @@ func (s *Preservations) dropPreservedLogins(ctx context.Context, id mailstore.Ac
 }
 
 // concealAccount lets a preserved account whose erasure is due look erased to its user and to tokens.
-func (s *Preservations) concealAccount(ctx context.Context, a closedAccount) error {
-	if a.terms.Closure.Concealed {
+func (s *Preservations) concealAccount(ctx context.Context, a ClosedAccount) error {
+	if a.Terms.Closure.Concealed {
 		return nil
 	}
-	ctx = s.Directory.BeginAudit(ctx, a.info.ID, preserveVerb, "stopped the erasure")
-	return s.Commit.ChangeAccount(ctx, a.info.ID, func(c *commit.AccountChange) error {
-		now, err := s.Settings.confirmConditions(ctx, c)
+	ctx = s.Directory.BeginAudit(ctx, a.Info.ID, preserveVerb, "stopped the erasure")
+	return s.Commit.ChangeAccount(ctx, a.Info.ID, func(c *commit.AccountChange) error {
+		now, err := s.Settings.confirmSituation(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -215,9 +215,9 @@ func isWithholding(t lookup.Terms, now time.Time) bool {
 	return coversPreservation || now.Before(findDayEnd(t.Withholding.Until))
 }
 
-// isWithheld reports whether a result of findWithholding covers a record. It covers each failure,
+// IsWithheld reports whether a result of FindWithholding covers a record. It covers each failure,
 // because the preservation may have caused that.
-func isWithheld(w lookup.Withholding, r *audit.Record) bool {
+func IsWithheld(w lookup.Withholding, r *audit.Record) bool {
 	if w.Until.IsZero() || r.Time.Before(w.Since) {
 		return false
 	}
@@ -233,12 +233,12 @@ func (s *Preservations) WithholdRecords(ctx context.Context, address, since, unt
 	if err != nil {
 		return err
 	}
-	firstDay, err := parseOptionalDay(since)
+	firstDay, err := ParseOptionalDay(since)
 	if err != nil {
 		return err
 	}
 	if firstDay != nil {
-		if firstDay.IsZero() || firstDay.After(s.Settings.findWaitStart()) {
+		if firstDay.IsZero() || firstDay.After(s.Settings.FindWaitStart()) {
 			return mailstore.NewError(mailstore.ErrBadName, "%s is not a day that has begun", since)
 		}
 		audit.AddDetail(ctx, "since="+since)
@@ -247,7 +247,7 @@ func (s *Preservations) WithholdRecords(ctx context.Context, address, since, unt
 
 	return s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-			now, _ := s.Settings.readClock()
+			now, _ := s.Settings.ReadClock()
 			c.Terms.Withholding = renewWithholding(c.Terms, now, lastDay)
 			if firstDay != nil {
 				c.Terms.Withholding.Since = *firstDay
@@ -267,9 +267,9 @@ func (s *Preservations) EndWithholding(ctx context.Context, address string) erro
 	})
 }
 
-// findWithholding returns the withholding of an account, or zero if none is in force.
-func (s *Preservations) findWithholding(t lookup.Terms) lookup.Withholding {
-	now, _ := s.Settings.readClock()
+// FindWithholding returns the withholding of an account, or zero if none is in force.
+func (s *Preservations) FindWithholding(t lookup.Terms) lookup.Withholding {
+	now, _ := s.Settings.ReadClock()
 	if !isWithholding(t, now) {
 		return lookup.Withholding{}
 	}
@@ -298,7 +298,7 @@ func (s *Preservations) DescribeOrders(ctx context.Context, a *lookup.Account) (
 	if err != nil {
 		return Orders{}, err
 	}
-	out := Orders{Preservation: t.Preservation, Preserved: preserved, Withholding: s.findWithholding(t)}
+	out := Orders{Preservation: t.Preservation, Preserved: preserved, Withholding: s.FindWithholding(t)}
 	if t.Closure.By != "" {
 		out.Obstacle = explainPreservation(t)
 	}
@@ -365,7 +365,8 @@ func (s *Preservations) isPreservedLarge(ctx context.Context, i lookup.AccountIn
 	return preserved.Bytes/preservedQuotas > i.QuotaBytes, nil
 }
 
-func parseOptionalDay(text string) (*time.Time, error) {
+// ParseOptionalDay returns the beginning of a day in UTC, which is written as 2027-01-31, or nil for "".
+func ParseOptionalDay(text string) (*time.Time, error) {
 	if text == "" {
 		return nil, nil
 	}

@@ -14,7 +14,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/session"
-	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -37,9 +36,7 @@ type Config struct {
 	Domains *domain.Service
 	Audit   *audit.Log
 	Trace   *trace.Recorder
-	// Fair, if set, charges accounts for their archives.
-	Fair *fairshare.Scheduler
-	Log  *slog.Logger
+	Log     *slog.Logger
 	// Policy returns the current settings for accounts. If it is nil, they are zero.
 	Policy func() Policy
 	// SyncPolicy, if set, returns when Policy reflects all acknowledged changes of settings.
@@ -58,12 +55,6 @@ type Config struct {
 	Alert func(ctx context.Context, op cluster.OpID, contact, subject, text string) error
 	// FindPage, if set, returns the address of the users' page, or an error if that is off.
 	FindPage func() (string, error)
-	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
-	ExportAccess func(*lookup.Account, ExportLimit) (any, error)
-	// ExportPayments, if set, returns the account's payments and subscriptions, for its export.
-	ExportPayments func(*lookup.Account) (any, error)
-	// SweepPayments, if set, applies the payments that could not be applied before. Each sweep begins with it.
-	SweepPayments func(context.Context) error
 }
 
 // Rules holds the rules of a cluster by subject. Each uses only those before it, and is safe for
@@ -88,8 +79,6 @@ type Rules struct {
 	Closures      *Closures
 	Mailboxes     *Mailboxes
 	Tracer        *Tracer
-	Exporter      *Exporter
-	Sweeper       *Sweeper
 }
 
 // New returns the rules of a cluster.
@@ -171,34 +160,5 @@ func New(c Config) *Rules {
 	}
 	r.Mailboxes = &Mailboxes{Lookup: c.Lookup, Commit: c.Commit, Settings: r.Settings, Directory: r.Directory}
 	r.Tracer = &Tracer{Lookup: c.Lookup, Commit: c.Commit, Trace: c.Trace, Directory: r.Directory}
-	r.Exporter = &Exporter{
-		Lookup:         c.Lookup,
-		Commit:         c.Commit,
-		Audit:          c.Audit,
-		Trace:          c.Trace,
-		Fair:           c.Fair,
-		ExportAccess:   c.ExportAccess,
-		ExportPayments: c.ExportPayments,
-		Directory:      r.Directory,
-		Terms:          r.Terms,
-		Addresses:      r.Addresses,
-		Preservations:  r.Preservations,
-		Mailboxes:      r.Mailboxes,
-	}
-	r.Sweeper = &Sweeper{
-		Lookup:        c.Lookup,
-		Commit:        c.Commit,
-		Log:           c.Log,
-		SweepPayments: c.SweepPayments,
-		Settings:      r.Settings,
-		Directory:     r.Directory,
-		Notifier:      r.Notifier,
-		Plans:         r.Plans,
-		Broadcasts:    r.Broadcasts,
-		Terms:         r.Terms,
-		SignUps:       r.SignUps,
-		Preservations: r.Preservations,
-		Closures:      r.Closures,
-	}
 	return r
 }

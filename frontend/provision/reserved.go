@@ -49,7 +49,7 @@ func (s *Addresses) CheckCustomer(ctx context.Context, address string) error {
 		if lookup.RecipientDomain(a) != s.Domains.DescribeProvider().Domain {
 			return false
 		}
-		return s.Settings.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@")
+		return s.Settings.ReadPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@")
 	}
 	if s.Directory.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
 		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)

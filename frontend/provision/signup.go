@@ -75,7 +75,7 @@ type reservation struct {
 
 // FindSignUpObstacle says why strangers cannot sign up as this node knows it, or returns "".
 func (s *SignUps) FindSignUpObstacle() (string, error) {
-	if !s.Settings.readPolicy().SignUp {
+	if !s.Settings.ReadPolicy().SignUp {
 		return "accounts.signup is false", nil
 	}
 	offers, err := s.Plans.ListOffers()
@@ -125,7 +125,7 @@ func (s *SignUps) ListSignUpDomains() ([]string, error) {
 
 // ListSignUpWarnings returns the lines of cluster status about sign-up, from this node's state.
 func (s *SignUps) ListSignUpWarnings() ([]string, error) {
-	if !s.Settings.readPolicy().SignUp {
+	if !s.Settings.ReadPolicy().SignUp {
 		return nil, nil
 	}
 	obstacle, err := s.FindSignUpObstacle()
@@ -147,7 +147,7 @@ func (s *SignUps) ListSignUpWarnings() ([]string, error) {
 // a payment it is erased unannounced, and leaves no reservation. Its errors are those of this file, and
 // sentences for the stranger.
 func (s *SignUps) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.AccountID, error) {
-	if err := s.Directory.checkMajority(ctx); err != nil {
+	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
@@ -169,7 +169,7 @@ func (s *SignUps) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.Ac
 		return 0, hideRefusal(err)
 	}
 
-	now, _ := s.Settings.readClock()
+	now, _ := s.Settings.ReadClock()
 	err = commit.ChangeRecord(ctx, s.Commit, recordSignUps, func(all *[]reservation) error {
 		if err := s.checkPendingLimits(*all, n.Remote); err != nil {
 			return err
@@ -205,7 +205,7 @@ func (s *SignUps) preparePendingAccount(n SignUp) (commit.AddAccount, error) {
 	if err != nil {
 		return commit.AddAccount{}, err
 	}
-	now, err := s.Settings.readConditions()
+	now, err := s.Settings.ReadSituation()
 	if err != nil {
 		return commit.AddAccount{}, err
 	}
@@ -288,7 +288,7 @@ func (s *SignUps) checkPendingLimits(all []reservation, remote netip.Addr) error
 func (s *SignUps) isStillPending(r reservation) (bool, error) {
 	info, err := s.Lookup.AccountByID(r.Account)
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		now, _ := s.Settings.readClock()
+		now, _ := s.Settings.ReadClock()
 		return now.Sub(r.Added) < 2*addTimeout, nil
 	}
 	if err != nil {
@@ -297,9 +297,9 @@ func (s *SignUps) isStillPending(r reservation) (bool, error) {
 	return info.Status == lookup.Reopenable, nil
 }
 
-// dropReservations removes the reservations of accounts that are no longer pending, and with them their
+// DropReservations removes the reservations of accounts that are no longer pending, and with them their
 // networks. terms are those of all accounts at an earlier moment.
-func (s *SignUps) dropReservations(ctx context.Context, terms map[mailstore.AccountID]lookup.Terms) error {
+func (s *SignUps) DropReservations(ctx context.Context, terms map[mailstore.AccountID]lookup.Terms) error {
 	all, err := lookup.ReadRecord[[]reservation](s.Lookup, recordSignUps)
 	if err != nil {
 		return err
@@ -341,7 +341,7 @@ func RecordCheckout(t *lookup.Terms, at time.Time, paid bool) {
 	c := &t.Closure
 	c.CheckedOut = true
 	c.PaidSince = c.PaidSince || paid
-	c.Promised = findLatest(c.Promised, at.Add(checkoutTime))
+	c.Promised = FindLatest(c.Promised, at.Add(checkoutTime))
 	if c.PaidSince {
 		c.Erasure = time.Time{}
 	} else if !c.Erasure.IsZero() {
@@ -351,17 +351,17 @@ func RecordCheckout(t *lookup.Terms, at time.Time, paid bool) {
 
 // renewPending lets a pending account wait for at least a time from now. It takes the place of the
 // announcement of another closed account's erasure.
-func (now conditions) renewPending(t *lookup.Terms, suspended bool, wait time.Duration) {
+func (now Situation) renewPending(t *lookup.Terms, suspended bool, wait time.Duration) {
 	c := &t.Closure
-	c.Announced = now.waitStart
-	c.Incarnation = now.incarnation
-	c.Promised = findLatest(c.Promised, now.waitStart.Add(wait))
+	c.Announced = now.WaitStart
+	c.Incarnation = now.Incarnation
+	c.Promised = FindLatest(c.Promised, now.WaitStart.Add(wait))
 	c.Erasure = now.policy.findErasure(*t, suspended, c.Announced)
 }
 
-// extendPending gives a pending account more time after a restore, an outage or a suspension, each
+// ExtendPending gives a pending account more time after a restore, an outage or a suspension, each
 // of which may have kept a payment from it. Each wait begins again after such an event (H25).
-func (s *SignUps) extendPending(ctx context.Context, now conditions, id mailstore.AccountID) error {
+func (s *SignUps) ExtendPending(ctx context.Context, now Situation, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		if c.Terms.IsPending() {
 			now.renewPending(&c.Terms, c.Info.Suspended, checkoutTime)

@@ -52,9 +52,9 @@ func (s *Terms) DescribeStanding(a *lookup.Account) (Standing, error) {
 		Forwarding: allowed.Forwarding,
 		Redirects:  allowed.Redirects,
 		ReadOnly:   allowed.ReadOnly,
-		UndoClose:  s.Settings.readPolicy().UndoClose,
+		UndoClose:  s.Settings.ReadPolicy().UndoClose,
 	}
-	now, conditionsErr := s.Settings.readConditions()
+	now, conditionsErr := s.Settings.ReadSituation()
 	info, infoErr := s.Lookup.AccountByID(a.ID())
 	out.Outlook = s.findOutlook(now, info, t)
 	return out, errors.Join(termsErr, err, conditionsErr, infoErr)
@@ -73,7 +73,7 @@ type Outlook struct {
 }
 
 // findOutlook returns the next automatic step of an account, from this node's state.
-func (s *Terms) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms) Outlook {
+func (s *Terms) findOutlook(now Situation, i lookup.AccountInfo, t lookup.Terms) Outlook {
 	var out Outlook
 	due := t.Closure.Erasure
 	if t.Closure.By != "" {
@@ -84,7 +84,7 @@ func (s *Terms) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms
 		out.NextStep = "erasure"
 		out.NextStepAt = now.planErasure(t, i.Suspended)
 	} else {
-		next, at := s.findNextStep(i.ID, t, now.waitStart)
+		next, at := s.findNextStep(i.ID, t, now.WaitStart)
 		if next == lookup.StepNone {
 			return out
 		}
@@ -97,10 +97,10 @@ func (s *Terms) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms
 		}
 	}
 	if !due.IsZero() {
-		out.late = max(now.time.Sub(due), 0)
+		out.late = max(now.Time.Sub(due), 0)
 	}
 	switch {
-	case now.pause != "":
+	case now.Pause != "":
 		out.Obstacle = "erasure is paused"
 	case t.Closure.By != "" && !now.isAnnounced(t, i.Suspended):
 		out.Obstacle = "it is not announced yet"
@@ -111,12 +111,12 @@ func (s *Terms) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms
 }
 
 // isUnpaid reports whether an account has reached a step of non-payment, or the first one is due.
-func (s *Terms) isUnpaid(now conditions, id mailstore.AccountID, t lookup.Terms) bool {
+func (s *Terms) isUnpaid(now Situation, id mailstore.AccountID, t lookup.Terms) bool {
 	if t.FindStep() != lookup.StepNone {
 		return t.Unpaid.Step != lookup.StepNone
 	}
-	next, at := s.findNextStep(id, t, now.time)
-	return next != lookup.StepNone && !now.time.Before(at)
+	next, at := s.findNextStep(id, t, now.Time)
+	return next != lookup.StepNone && !now.Time.Before(at)
 }
 
 // stuckAfter is how late a step may be, outside a pause, before cluster status warns.

@@ -92,7 +92,7 @@ func (s *Terms) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64)
 			return err
 		}
 		t.Plan = ch.Plan
-		t.Copied = listCopied(p)
+		t.Copied = ListCopied(p)
 		*quota = p.Quota
 	}
 	if len(ch.Customer) > maxCustomer || !isOneLine(ch.Customer) {
@@ -147,7 +147,7 @@ func (s *Terms) recordPayment(t *lookup.Terms, day time.Time) {
 	if t.IsPending() {
 		t.Closure = lookup.Closure{}
 	}
-	now, _ := s.Settings.readClock()
+	now, _ := s.Settings.ReadClock()
 	if t.Closure.By != "" && isLater && findPaidEnd(*t).After(now) {
 		t.Closure.PaidSince = true
 	}
@@ -186,7 +186,7 @@ func (s *Terms) SetTerms(ctx context.Context, address string, ch TermsChange) (n
 				" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
 		}
 		if t.Plan != "" && ch.Plan != "" { // it may have been removed or changed meanwhile
-			if err := s.Plans.applyPlan(ctx, id, t); err != nil {
+			if err := s.Plans.ApplyPlan(ctx, id, t); err != nil {
 				return err
 			}
 		}
@@ -250,18 +250,18 @@ func (s *Terms) findFormerUndelete(before, after lookup.Terms, byToken bool) loo
 	if !byToken || keep <= after.Copied.Undelete {
 		return lookup.FormerUndelete{}
 	}
-	return lookup.FormerUndelete{Keep: keep, Until: s.Settings.findWaitStart().Add(keep)}
+	return lookup.FormerUndelete{Keep: keep, Until: s.Settings.FindWaitStart().Add(keep)}
 }
 
-// endFormerUndelete lets the undelete time of an account's plan apply once that is due and erasure
+// EndFormerUndelete lets the undelete time of an account's plan apply once that is due and erasure
 // is not paused. It returns when to look again, or zero.
-func (s *Terms) endFormerUndelete(
-	ctx context.Context, now conditions, id mailstore.AccountID, former lookup.FormerUndelete,
+func (s *Terms) EndFormerUndelete(
+	ctx context.Context, now Situation, id mailstore.AccountID, former lookup.FormerUndelete,
 ) (due time.Time, err error) {
-	if former.Keep == 0 || now.pause != "" {
+	if former.Keep == 0 || now.Pause != "" {
 		return time.Time{}, nil
 	}
-	if now.time.Before(former.Until) {
+	if now.Time.Before(former.Until) {
 		return former.Until, nil
 	}
 	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
@@ -274,7 +274,7 @@ func (s *Terms) endFormerUndelete(
 
 // listDateNotes warns the operator of a last paid day that is in the past.
 func (s *Terms) listDateNotes(t lookup.Terms) []string {
-	now, _ := s.Settings.readClock()
+	now, _ := s.Settings.ReadClock()
 	if !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
 		return []string{"! " + t.PaidUntil.Format(time.DateOnly) +
 			" is in the past; the steps of non-payment begin with a reminder, and each gets its full time"}
@@ -295,10 +295,10 @@ func (s *Terms) recordClosure(t *lookup.Terms, by string) {
 	switch t.Closure.By {
 	case "", lookup.ClosedBySignUp:
 		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
-		policy := s.Settings.readPolicy()
-		t.Closure.Erasure = policy.findErasure(*t, false, s.Settings.findWaitStart())
+		policy := s.Settings.ReadPolicy()
+		t.Closure.Erasure = policy.findErasure(*t, false, s.Settings.FindWaitStart())
 		// A promise binds for good, so it must not rest on the wall clock of just any node.
-		now, _ := s.Settings.readClock()
+		now, _ := s.Settings.ReadClock()
 		t.Closure.Promised = policy.findErasure(*t, false, now)
 	case byNonPayment:
 		t.Closure.By = by

@@ -50,7 +50,7 @@ func (s *Tracer) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err err
 	if f.To+f.From+f.ID == "" && f.Since.IsZero() {
 		return t, mailstore.NewError(mailstore.ErrBadName, "give --to, --from, --id or --since")
 	}
-	if err := s.Directory.checkMajority(ctx); err != nil {
+	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return t, err
 	}
 	q := trace.Query{To: f.To, From: f.From, ID: f.ID, Since: f.Since, Limit: maxTraced}
@@ -169,6 +169,9 @@ type QueuedMail struct {
 	Reply  string    `json:"reply"`         // the last one for the first of To
 }
 
+// errListFull ends a scan that has enough.
+var errListFull = errors.New("the list is full")
+
 // ListOwnQueue returns up to limit of an account's unfinished entries, or all if it is 0, oldest first.
 func (s *Tracer) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int) (list []QueuedMail, err error) {
 	err = s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID()}, func(e *lookup.Entry) error {
@@ -193,11 +196,11 @@ func (s *Tracer) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int)
 		}
 		list = append(list, m)
 		if len(list) == limit {
-			return errPageFull
+			return errListFull
 		}
 		return nil
 	})
-	if err != nil && !errors.Is(err, errPageFull) {
+	if err != nil && !errors.Is(err, errListFull) {
 		return nil, mailstore.NewError(err, "Your outgoing mail cannot be listed just now. Try again later.")
 	}
 	return list, nil

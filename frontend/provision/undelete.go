@@ -39,8 +39,8 @@ type Undeleted struct {
 	LeftOut   int // messages that come back only with UndeleteRequest.All
 }
 
-// syncAccount brings an account's mail group up to date.
-func syncAccount(ctx context.Context, a *lookup.Account) error {
+// SyncAccount brings an account's mail group up to date.
+func SyncAccount(ctx context.Context, a *lookup.Account) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return a.Sync(ctx)
@@ -48,7 +48,7 @@ func syncAccount(ctx context.Context, a *lookup.Account) error {
 
 // ListDeleted returns what Undelete can bring back.
 func (s *Mailboxes) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, error) {
-	if err := syncAccount(ctx, a); err != nil {
+	if err := SyncAccount(ctx, a); err != nil {
 		return Deleted{}, err
 	}
 	state, err := a.ReadUndelete()
@@ -69,7 +69,7 @@ func (s *Mailboxes) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted
 			box.Gone = box.Gone || d.Whole
 			box.Messages += d.Messages
 			box.Bytes += d.Bytes
-			box.Last = findLatest(box.Last, d.Time.UTC())
+			box.Last = FindLatest(box.Last, d.Time.UTC())
 		}
 	}
 	return out, nil

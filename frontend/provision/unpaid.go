@@ -24,7 +24,7 @@ const renewalGrace = 3 * 24 * time.Hour
 // findSchedule returns the schedule for an account. One that renews by itself is reminded only when its
 // payment is late, but well before the first restriction. A reminder that was mailed earlier stays in force.
 func (s *Terms) findSchedule(t lookup.Terms) Schedule {
-	c := s.Settings.readPolicy().Schedule
+	c := s.Settings.ReadPolicy().Schedule
 	announced := t.Unpaid.Announced
 	wasRemindedEarly := t.Unpaid.Step == lookup.StepReminder && !announced.IsZero() && announced.Before(findPaidEnd(t))
 	if !t.Renews || wasRemindedEarly || c == (Schedule{}) {
@@ -38,7 +38,8 @@ func (s *Terms) findSchedule(t lookup.Terms) Schedule {
 // findPaidEnd returns the end of the last paid day.
 func findPaidEnd(t lookup.Terms) time.Time { return t.PaidUntil.AddDate(0, 0, 1) }
 
-func findLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
+// FindLatest returns the latest of one or more times.
+func FindLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
 // findOffset returns the time of a step after the end of the paid time. A step that is off, but
 // was entered by hand or before, has that of the step before it.
@@ -72,7 +73,7 @@ func (c Schedule) findNext(step lookup.Step, paidEnd, announced time.Time) (look
 			return next, scheduled
 		}
 		interval := max(offset-from, minNotice)
-		return next, findLatest(scheduled, announced.Add(interval))
+		return next, FindLatest(scheduled, announced.Add(interval))
 	}
 	return lookup.StepNone, time.Time{}
 }
@@ -92,23 +93,23 @@ func (s *Terms) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Ti
 		return lookup.StepNone, time.Time{}
 	}
 	if next == t.Unpaid.Next {
-		at = findLatest(at, t.Unpaid.NextAt)
+		at = FindLatest(at, t.Unpaid.NextAt)
 	}
 	return next, at
 }
 
-// sweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause of
+// SweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause of
 // erasure stops that, and so does a suspension, whose user could not read the mail. No automatic
 // step is taken unannounced (H25). It returns when to look again, or zero.
-func (s *Terms) sweepUnpaid(
-	ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms,
+func (s *Terms) SweepUnpaid(
+	ctx context.Context, now Situation, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {
 	before := t.Unpaid
 	if before.Step != lookup.StepNone && before.Announced.IsZero() {
-		return now.time, s.announceStep(ctx, id)
+		return now.Time, s.announceStep(ctx, id)
 	}
 	due = s.advanceStep(now, id, &t)
-	if t.Unpaid == before || now.pause != "" {
+	if t.Unpaid == before || now.Pause != "" {
 		return due, nil
 	}
 	info, err := s.Lookup.AccountByID(id)
@@ -123,11 +124,11 @@ func (s *Terms) sweepUnpaid(
 		stepCtx = s.Directory.BeginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
 	}
 	err = s.Directory.changeAccount(stepCtx, id, func(c *commit.AccountChange) error {
-		now, err := s.Settings.confirmConditions(ctx, c)
+		now, err := s.Settings.confirmSituation(ctx, c)
 		if err != nil {
 			return err
 		}
-		if now.pause == "" && !c.Info.Suspended {
+		if now.Pause == "" && !c.Info.Suspended {
 			s.advanceStep(now, id, &c.Terms)
 		}
 		return nil
@@ -135,7 +136,7 @@ func (s *Terms) sweepUnpaid(
 	if err != nil {
 		return time.Time{}, err
 	}
-	return now.time, s.announceStep(ctx, id)
+	return now.Time, s.announceStep(ctx, id)
 }
 
 // restartStep makes the sweep announce an account's step of non-payment again, if it has one. The
@@ -148,9 +149,9 @@ func restartStep(t *lookup.Terms) {
 
 // advanceStep makes the change that is due in the terms of an account, if there is one.
 // Otherwise it returns when the next is due, or zero.
-func (s *Terms) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
+func (s *Terms) advanceStep(now Situation, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
 	u := t.Unpaid
-	next, at := s.findNextStep(id, *t, now.waitStart)
+	next, at := s.findNextStep(id, *t, now.WaitStart)
 	hasStep := u.Step != lookup.StepNone
 	awaitsMail := hasStep && u.Announced.IsZero()
 	if t.Closure.By != "" || next == lookup.StepNone || awaitsMail {
@@ -158,17 +159,17 @@ func (s *Terms) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Te
 	}
 	// A new mail is needed if the last one no longer holds: a restore or an outage may have lost a
 	// payment, or the settings now have another step or an earlier time.
-	_, fresh := s.findSchedule(*t).findNext(u.Step, findPaidEnd(*t), findLatest(now.waitStart, u.Announced))
-	isOutdated := u.Incarnation != now.incarnation || u.Next != next || fresh.Before(u.NextAt)
+	_, fresh := s.findSchedule(*t).findNext(u.Step, findPaidEnd(*t), FindLatest(now.WaitStart, u.Announced))
+	isOutdated := u.Incarnation != now.Incarnation || u.Next != next || fresh.Before(u.NextAt)
 	switch {
 	case hasStep && isOutdated:
 		restartStep(t)
-	case now.time.Before(at):
+	case now.Time.Before(at):
 		return at
 	default:
 		s.enterStep(t, next)
 		if next == lookup.StepClosed {
-			t.Closure.Promised = findLatest(t.Closure.Promised, u.Erasure)
+			t.Closure.Promised = FindLatest(t.Closure.Promised, u.Erasure)
 		}
 	}
 	return time.Time{}
@@ -182,14 +183,14 @@ func (s *Terms) announceStep(ctx context.Context, id mailstore.AccountID) error 
 		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
 			return nil
 		}
-		now, err := s.Settings.readConditions()
+		now, err := s.Settings.ReadSituation()
 		if err != nil {
 			return err
 		}
-		u.Announced = now.waitStart
-		u.Incarnation = now.incarnation
+		u.Announced = now.WaitStart
+		u.Incarnation = now.Incarnation
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
-		undo := s.Settings.readPolicy().UndoClose
+		undo := s.Settings.ReadPolicy().UndoClose
 		if u.Next == lookup.StepClosed && undo > 0 {
 			u.Erasure = u.NextAt.Add(undo)
 		}
@@ -198,7 +199,7 @@ func (s *Terms) announceStep(ctx context.Context, id mailstore.AccountID) error 
 			return err
 		}
 		// The operation id is in the terms, so a repetition by any node stores no second mail.
-		err = s.Notifier.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
+		err = s.Notifier.deliverNotice(ctx, DeriveOp(u.Notice), c.Account, subject, text, true)
 		if err != nil {
 			return fmt.Errorf("the step is taken, but not announced yet: %w", err)
 		}
@@ -233,7 +234,7 @@ func (s *Terms) composeStep(a *lookup.Account, t lookup.Terms) (subject, text st
 	} else {
 		fmt.Fprintf(&b, "The last paid day of your account %s is %s.\n", address, t.PaidUntil.Format(time.DateOnly))
 	}
-	if t.Renews && s.Settings.findWaitStart().After(findPaidEnd(t)) {
+	if t.Renews && s.Settings.FindWaitStart().After(findPaidEnd(t)) {
 		b.WriteString("Your subscription should have renewed it, but no payment has arrived.\n")
 	}
 	if t.Customer != "" {
@@ -243,7 +244,7 @@ func (s *Terms) composeStep(a *lookup.Account, t lookup.Terms) (subject, text st
 		fmt.Fprintf(&b, "\nFrom now on, %s.\n", effect)
 	}
 	b.WriteString(payment)
-	policy := s.Settings.readPolicy()
+	policy := s.Settings.ReadPolicy()
 	erasure := t.Closure.Erasure
 	if t.Unpaid.Next != lookup.StepNone || !erasure.IsZero() {
 		b.WriteString("\nWithout a payment:\n")

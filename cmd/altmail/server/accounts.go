@@ -10,10 +10,12 @@ import (
 	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/sweep"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -26,6 +28,8 @@ type rules struct {
 	dnsCheck  *domain.Monitor
 	access    *access.Service
 	billing   *billing.Service
+	exporter  *export.Exporter
+	sweeper   *sweep.Sweeper
 	recorder  *access.Recorder // of logins
 }
 
@@ -52,7 +56,6 @@ func (n *Node) createRules() error {
 		Log:           n.log,
 		Audit:         n.audit,
 		Trace:         n.trace,
-		Fair:          n.imap.Fair,
 		Relay:         n.relayNotice,
 		ListRedirects: n.listNoticeRedirects,
 		Alert:         n.alertContact,
@@ -62,11 +65,13 @@ func (n *Node) createRules() error {
 		WallClock:     n.clock.now,
 		FindPage:      n.findPageURL,
 	})
+	n.exporter = export.New(n.provision, n.imap.Fair)
+	n.sweeper = sweep.New(n.provision)
 	n.access = access.New(n.provision, n.auth, n.clusterTime)
-	n.provision.Exporter.ExportAccess = n.access.DescribeAccess
+	n.exporter.ExportAccess = n.access.DescribeAccess
 	n.billing = billing.New(n.provision, n.clock.now)
-	n.provision.Exporter.ExportPayments = billing.DescribeLedger
-	n.provision.Sweeper.SweepPayments = n.billing.SweepItems
+	n.exporter.ExportPayments = billing.DescribeLedger
+	n.sweeper.SweepPayments = n.billing.SweepItems
 	n.commit.OnGrant = n.access.AnnounceGrants
 	n.commit.OnMail = n.access.ReleaseNotice
 

@@ -92,7 +92,7 @@ func (n *Node) onDirectoryChange() {
 	n.sender.runner.RoutesChanged()
 	n.settings.Kick()
 	n.acme.Notify()
-	n.provision.Sweeper.NoteChange()
+	n.sweeper.NoteChange()
 	n.dnsCheck.Notify()
 	n.offload.Kick()
 }

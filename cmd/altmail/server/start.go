@@ -46,7 +46,7 @@ func (n *Node) Start() error {
 	}
 	n.startSender()
 	n.runTask(n.dnsCheck.Run)
-	n.sender.runTask(func(ctx context.Context) { n.provision.Sweeper.Run(ctx, n.maySweepAccounts) })
+	n.sender.runTask(func(ctx context.Context) { n.sweeper.Run(ctx, n.maySweepAccounts) })
 	if seed != nil {
 		n.awaitNewCluster(int(seed.MailGroups))
 	}
@@ -122,6 +122,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 		Offload:         n.offload,
 		Provision:       n.provision,
 		Access:          n.access,
+		Exporter:        n.exporter,
 		Billing:         n.billing,
 		Settings:        n.settings,
 		Routes:          n.sender.routes,

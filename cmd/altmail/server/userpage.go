@@ -15,6 +15,7 @@ func (n *Node) createUserPage() error {
 	page, err := userpage.New(userpage.Config{
 		Provision: n.provision,
 		Access:    n.access,
+		Exporter:  n.exporter,
 		Throttle:  n.throttle,
 		Counts:    &n.loginCounts,
 		MailLog:   n.mailLog,

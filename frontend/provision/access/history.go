@@ -10,7 +10,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -207,7 +207,7 @@ func (h *History) addLogin(e loginEvent, l *lookup.Login) {
 
 // DescribeAccess returns, for encoding/json, what this package stores about an account, without secrets.
 // It leaves out the logins that are outside the limit's days.
-func (s *Service) DescribeAccess(a *lookup.Account, limit provision.ExportLimit) (any, error) {
+func (s *Service) DescribeAccess(a *lookup.Account, limit export.Limit) (any, error) {
 	u, err := s.loadUser(a)
 	if err != nil {
 		return nil, err

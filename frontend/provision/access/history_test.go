@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -29,7 +30,7 @@ func TestDescribeAccessKeepsToDays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	limit, err := provision.ParseExportLimit("2020-03-02", "2020-03-02", false)
+	limit, err := export.ParseLimit("2020-03-02", "2020-03-02", false)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -170,7 +170,7 @@ func (c *countingThrottle) Try(_ context.Context, _ net.Addr, claim sasl.Claim, 
 
 func TestGuessesAreThrottled(t *testing.T) {
 	s, throttle := newSite(t), new(countingThrottle)
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
 	s.check(s.lock(bo))
 	b := s.logIn(anna)
 	b.post("login", "address", anna, "password", "a", "code", "1").want(403, "wrong")

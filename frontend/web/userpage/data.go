@@ -49,7 +49,7 @@ func (w *archiveWriter) Write(b []byte) (int, error) {
 
 func writeArchive(q *request) error {
 	out := bufio.NewWriterSize(&archiveWriter{q, time.Now()}, chunkSize)
-	if err := q.Provision.Exporter.WriteArchive(q.r.Context(), q.User.Account, out); err != nil {
+	if err := q.Exporter.WriteArchive(q.r.Context(), q.User.Account, out); err != nil {
 		return err
 	}
 	return out.Flush()

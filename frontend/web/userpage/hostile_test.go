@@ -22,7 +22,7 @@ import (
 // The throttle counts a repeated guess once, and an account without TOTP ignores the code.
 func TestCodeHidesNoGuess(t *testing.T) {
 	s, throttle := newSite(t), new(countingThrottle)
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
 	b := s.newBrowser()
 	b.post("login", "address", anna, "password", "summer", "code", "2026").want(403, "wrong")
 	b.post("login", "address", anna, "password", "summer2026").want(403, "wrong")
@@ -70,7 +70,7 @@ func TestChangeDuringReclaim(t *testing.T) {
 		t.Run(path, func(t *testing.T) {
 			s := newSite(t)
 			thief, a := s.logIn(anna), s.open(anna)
-			s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
+			s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
 			thief.post(path, "password", password, "on", "on", "script", "discard;", "address", anna, "targets", "thief@example.net", "mailbox", "INBOX", "user", bo).want(403, "not logged in")
 			if len(must(a.Forwards(anna))) > 0 || len(must(a.As(s.open(bo).ID()).Granted())) > 0 || must(userscript.ReadVacation(a)).Script != "" {
 				t.Error("the thief's change stays")

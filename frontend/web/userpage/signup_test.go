@@ -107,7 +107,7 @@ func TestSignUpListsNoCustomers(t *testing.T) {
 	s := newSite(t)
 	s.openShop()
 	throttle := auth.NewThrottle(nil)
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
 	b := s.newBrowser()
 	for _, name := range []string{"anna", "bo", "an.na", "admin", "root", "abuse", "b-o"} {
 		b.signUp(name).want(422, "not available")

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
@@ -42,6 +43,7 @@ type site struct {
 	*storetest.Stack
 	rules    *provision.Rules
 	access   *access.Service
+	exporter *export.Exporter
 	handler  http.Handler
 	kicks    kickCounter
 	provider provision.Provider
@@ -79,7 +81,8 @@ func newSite(t *testing.T) *site {
 	})
 	s.rules.Settings.FindPage = func() (string, error) { return "https://example.org" + Path, nil }
 	s.access = access.New(s.rules, must(auth.New(s.Lookup, 2, nil, log)), s.Now)
-	s.rules.Exporter.ExportAccess = s.access.DescribeAccess
+	s.exporter = export.New(s.rules, nil)
+	s.exporter.ExportAccess = s.access.DescribeAccess
 	s.Commit.OnGrant = s.access.AnnounceGrants
 	s.Commit.OnMail = s.access.ReleaseNotice
 	s.restartHandler()
@@ -87,7 +90,7 @@ func newSite(t *testing.T) *site {
 }
 
 func (s *site) restartHandler() {
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Throttle: noThrottle{}, Log: s.rules.Log}))
+	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: noThrottle{}, Log: s.rules.Log}))
 }
 
 func (s *site) check(err error) {

@@ -21,6 +21,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
@@ -53,6 +54,7 @@ const (
 type Config struct {
 	Provision *provision.Rules
 	Access    *access.Service
+	Exporter  *export.Exporter
 	// Throttle, Counts and MailLog are those of the mail protocols. The last two may be nil.
 	Throttle session.Throttle
 	Counts   *auth.LoginCounts

@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -85,7 +85,7 @@ func (r *mailReader) readAccount(ctx context.Context, id mailstore.AccountID) er
 		return r.countLockedAccount(a)
 	}
 	r.sum.Accounts++
-	present, deleted, err := provision.ListAllMail(a)
+	present, deleted, err := export.ListAllMail(a)
 	if err != nil {
 		return fmt.Errorf("list the mailboxes: %w", err)
 	}
@@ -117,7 +117,7 @@ func (r *mailReader) countLockedAccount(a *lookup.Account) error {
 // readMessages reads the listed messages to their ends. It returns how many it has read, and how
 // many have a body that is recorded as lost.
 func (r *mailReader) readMessages(
-	ctx context.Context, a *lookup.Account, listings []provision.Listing,
+	ctx context.Context, a *lookup.Account, listings []export.Listing,
 ) (read, lost int, err error) {
 	readMessage := func(m *mailstore.Message, b *lookup.Body) error {
 		if b == nil {
@@ -137,7 +137,7 @@ func (r *mailReader) readMessages(
 		return nil
 	}
 	for _, list := range listings {
-		if err := provision.ReadMessages(ctx, a, list, readMessage); err != nil {
+		if err := export.ReadMessages(ctx, a, list, readMessage); err != nil {
 			return 0, 0, err
 		}
 	}

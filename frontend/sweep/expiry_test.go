@@ -1,10 +1,11 @@
-package provision
+package sweep
 
 import (
 	"strings"
 	"testing"
 	"time"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -13,7 +14,7 @@ import (
 func (s *shop) passAndExpire(d time.Duration, folder string, left uint32) {
 	s.Helper()
 	s.pass(d)
-	s.doChores(s.Sweeper.findExpiryChores)
+	s.doChores(s.sweeper.findExpiryChores)
 	if got := s.readFolder(folder).Exists; got != left {
 		s.Fatalf("%s has %d messages, want %d", folder, got, left)
 	}
@@ -22,14 +23,14 @@ func (s *shop) passAndExpire(d time.Duration, folder string, left uint32) {
 // chooseExpiry sets the time of Anna's Trash, as she would.
 func (s *shop) chooseExpiry(after time.Duration) {
 	s.Helper()
-	s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Trash: &ExpiryChoice{After: after}}), nil)
+	s.Is(s.Mailboxes.SetOwnFolders(s.ctx, s.Anna, provision.FoldersChange{Trash: &provision.ExpiryChoice{After: after}}), nil)
 }
 
 // setPlanExpiry gives Anna a plan with a time for Junk.
 func (s *shop) setPlanExpiry(after time.Duration) {
 	s.Helper()
-	s.is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.ExpireJunk = after })), nil)
-	s.setTerms(anna, TermsChange{Plan: "basic"})
+	s.Is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.ExpireJunk = after })), nil)
+	s.SetTerms(anna, provision.TermsChange{Plan: "basic"})
 }
 
 func TestExpiryIsOffByDefault(t *testing.T) {
@@ -44,14 +45,14 @@ func TestExpiryIsOffByDefault(t *testing.T) {
 
 func TestExpiryCountsFromEntry(t *testing.T) {
 	s := newShop(t)
-	a := s.store.Open(s.anna)
-	s.is(s.Mailboxes.SetUndeleteTime(s.ctx, a, new(3*day)), nil)
+	a := s.Store.Open(s.Anna)
+	s.Is(s.Mailboxes.SetUndeleteTime(s.ctx, a, new(3*day)), nil)
 	s.storeMail("Archive", 10)
 	s.storeMail("Junk", 10)
 	s.storeMail("Trash", 10)
 	s.passAndExpire(100*day, "Trash", 1)
 	first := []mailstore.Range{{First: 1, Last: 1}}
-	s.is(dropValue(s.Commit.Copy(s.ctx, a, s.readFolder("Archive").ID, first, s.readFolder("Trash").ID, true)), nil)
+	s.Is(dropValue(s.Commit.Copy(s.ctx, a, s.readFolder("Archive").ID, first, s.readFolder("Trash").ID, true)), nil)
 
 	s.chooseExpiry(30 * day)
 	s.passAndExpire(0, "Trash", 1)
@@ -61,7 +62,7 @@ func TestExpiryCountsFromEntry(t *testing.T) {
 	s.expectNotices(0)
 
 	// Undelete gives the message its whole time again.
-	s.is(dropValue(s.Mailboxes.Undelete(s.ctx, a, UndeleteRequest{Since: time.Hour})), nil)
+	s.Is(dropValue(s.Mailboxes.Undelete(s.ctx, a, provision.UndeleteRequest{Since: time.Hour})), nil)
 	s.passAndExpire(29*day, "Trash", 1)
 	s.passAndExpire(2*day, "Trash", 0)
 }
@@ -90,10 +91,10 @@ func TestExpiryOfPlanIsAnnounced(t *testing.T) {
 	s.expectNotices(2)
 
 	// The user's "never" replaces the plan's time.
-	s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &ExpiryChoice{}}), nil)
+	s.Is(s.Mailboxes.SetOwnFolders(s.ctx, s.Anna, provision.FoldersChange{Junk: &provision.ExpiryChoice{}}), nil)
 	s.storeMail("Junk", 10)
 	s.passAndExpire(100*day, "Junk", 1)
-	s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &ExpiryChoice{FollowPlan: true}}), nil)
+	s.Is(s.Mailboxes.SetOwnFolders(s.ctx, s.Anna, provision.FoldersChange{Junk: &provision.ExpiryChoice{FollowPlan: true}}), nil)
 	s.passAndExpire(0, "Junk", 1)
 	s.passAndExpire(8*day, "Junk", 0)
 }
@@ -103,14 +104,14 @@ func TestPauseStopsExpiry(t *testing.T) {
 	s.chooseExpiry(day)
 	s.storeMail("Trash", 10)
 	s.pass(2 * day)
-	chores, err := s.Sweeper.findExpiryChores()
+	chores, err := s.sweeper.findExpiryChores()
 	if err != nil || len(chores) != 1 {
 		t.Fatalf("%d chores, error %v", len(chores), err)
 	}
-	s.is(s.Closures.PauseErasure(s.ctx), nil)
-	s.is(runChores(s.ctx, chores), nil)
+	s.Is(s.Closures.PauseErasure(s.ctx), nil)
+	s.Is(runChores(s.ctx, chores), nil)
 	s.passAndExpire(10*day, "Trash", 1)
-	s.is(s.Closures.ResumeErasure(s.ctx), nil)
+	s.Is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.passAndExpire(0, "Trash", 0)
 }
 
@@ -118,28 +119,28 @@ func TestPauseStopsExpiry(t *testing.T) {
 func TestExpiryWaitsForTheUser(t *testing.T) {
 	for name, c := range map[string]struct{ begin, end func(*shop) }{
 		"read-only": {
-			func(s *shop) { s.setTerms(anna, TermsChange{Step: "read-only"}) },
-			func(s *shop) { s.setTerms(anna, TermsChange{Step: None}) },
+			func(s *shop) { s.SetTerms(anna, provision.TermsChange{Step: "read-only"}) },
+			func(s *shop) { s.SetTerms(anna, provision.TermsChange{Step: provision.None}) },
 		},
 		"closed": {
-			func(s *shop) { s.close(anna, false) },
-			func(s *shop) { s.is(s.Closures.ReopenAccount(s.ctx, anna, true), nil) },
+			func(s *shop) { s.CloseAccount(anna, false) },
+			func(s *shop) { s.Is(s.Closures.ReopenAccount(s.ctx, anna, true), nil) },
 		},
 		"read-only during a pause": {
 			func(s *shop) {
-				s.is(s.Closures.PauseErasure(s.ctx), nil)
-				s.setTerms(anna, TermsChange{Step: "read-only"})
+				s.Is(s.Closures.PauseErasure(s.ctx), nil)
+				s.SetTerms(anna, provision.TermsChange{Step: "read-only"})
 			},
 			func(s *shop) {
-				s.setTerms(anna, TermsChange{Step: None})
-				s.is(s.Closures.ResumeErasure(s.ctx), nil)
+				s.SetTerms(anna, provision.TermsChange{Step: provision.None})
+				s.Is(s.Closures.ResumeErasure(s.ctx), nil)
 			},
 		},
 		"restored": {
-			func(s *shop) { s.is(s.Closures.PauseErasure(s.ctx), nil) },
+			func(s *shop) { s.Is(s.Closures.PauseErasure(s.ctx), nil) },
 			func(s *shop) {
-				s.incarnation = "restored"
-				s.is(s.Closures.ResumeErasure(s.ctx), nil)
+				s.Incarnation = "restored"
+				s.Is(s.Closures.ResumeErasure(s.ctx), nil)
 			},
 		},
 	} {
@@ -161,9 +162,9 @@ func TestExpiryAfterRestrictionThatEndsJustInTime(t *testing.T) {
 	s := newShop(t)
 	s.chooseExpiry(3 * day)
 	s.storeMail("Trash", 10)
-	s.setTerms(anna, TermsChange{Step: "read-only"})
+	s.SetTerms(anna, provision.TermsChange{Step: "read-only"})
 	s.passAndExpire(3*day-time.Minute, "Trash", 1)
-	s.setTerms(anna, TermsChange{Step: None})
+	s.SetTerms(anna, provision.TermsChange{Step: provision.None})
 	s.passAndExpire(time.Hour, "Trash", 1)
 	s.passAndExpire(4*day, "Trash", 0)
 }
@@ -175,9 +176,9 @@ func TestExpiryWaitsAfterOutage(t *testing.T) {
 	s.storeMail("Trash", 10)
 	s.passAndExpire(0, "Trash", 1)
 
-	s.Sweeper.heartbeat.Store(nil) // as in a new process
-	s.store.Advance(4 * day)
-	s.doChores(s.Sweeper.findExpiryChores)
+	s.sweeper.heartbeat.Store(nil) // as in a new process
+	s.Store.Advance(4 * day)
+	s.doChores(s.sweeper.findExpiryChores)
 	s.passAndExpire(2*day, "Trash", 1)
 	s.passAndExpire(2*day, "Trash", 0)
 
@@ -193,7 +194,7 @@ func TestExpiryNoticeNamesTheFolder(t *testing.T) {
 	s := newShop(t)
 	relayed := s.recordRelayed()
 	s.storeMail("Junk", 10)
-	s.is(s.Commit.Rename(s.ctx, s.store.Open(s.anna), "Junk", "Offers"), nil)
+	s.Is(s.Commit.Rename(s.ctx, s.Store.Open(s.Anna), "Junk", "Offers"), nil)
 	s.setPlanExpiry(36 * time.Hour)
 	s.passAndExpire(0, "Offers", 1)
 	if len(*relayed) != 1 || !strings.Contains((*relayed)[0], `in the folder "Offers" for 36 hours.`) {
@@ -208,9 +209,9 @@ func TestExpiryOfManyMessages(t *testing.T) {
 	trash := s.readFolder("Trash").ID
 	for range 12 {
 		all := []mailstore.Range{{First: 1, Last: 1 << 20}}
-		s.is(dropValue(s.Commit.Copy(s.ctx, s.store.Open(s.anna), trash, all, trash, false)), nil)
+		s.Is(dropValue(s.Commit.Copy(s.ctx, s.Store.Open(s.Anna), trash, all, trash, false)), nil)
 	}
-	s.store.Advance(2 * day)
+	s.Store.Advance(2 * day)
 	s.storeMail("Trash", 10)
 	s.passAndExpire(0, "Trash", 1)
 }
@@ -220,7 +221,7 @@ func TestExpiryIsAnnouncedAfterRestore(t *testing.T) {
 	s := newShop(t)
 	s.chooseExpiry(3 * day)
 	s.storeMail("Trash", 10)
-	s.incarnation = "restored"
+	s.Incarnation = "restored"
 	s.passAndExpire(day, "Trash", 1)
 	s.expectNotices(1)
 	s.passAndExpire(2*day+time.Hour, "Trash", 1)
@@ -232,15 +233,15 @@ func TestExpiryIsAnnouncedAfterRestore(t *testing.T) {
 func TestExpirySurvivesLaggingTime(t *testing.T) {
 	s := newShop(t)
 	s.chooseExpiry(3 * day)
-	wall := s.store.Now().Add(10 * day)
+	wall := s.Store.Now().Add(10 * day)
 	s.Settings.WallClock = func() time.Time { return wall }
 	s.storeMail("Trash", 10)
-	s.doChores(s.Sweeper.findExpiryChores)
+	s.doChores(s.sweeper.findExpiryChores)
 
-	s.store.Advance(10 * day) // the operator confirms the time
+	s.Store.Advance(10 * day) // the operator confirms the time
 	s.Settings.WallClock = nil
-	s.is(s.Commit.AddDomain(s.ctx, "example.org"), nil)
-	s.doChores(s.Sweeper.findExpiryChores)
+	s.Is(s.Commit.AddDomain(s.ctx, "example.org"), nil)
+	s.doChores(s.sweeper.findExpiryChores)
 	if s.readFolder("Trash").Exists != 1 {
 		t.Fatal("a message expired that was deleted a moment ago")
 	}
@@ -253,8 +254,8 @@ func TestOwnChoiceCausesNoNotice(t *testing.T) {
 	s.storeMail("Junk", 10)
 	s.passAndExpire(0, "Junk", 1)
 	s.expectNotices(1)
-	for _, choice := range []ExpiryChoice{{}, {FollowPlan: true}, {After: 365 * day}, {FollowPlan: true}} {
-		s.is(s.Mailboxes.SetOwnFolders(s.ctx, s.anna, FoldersChange{Junk: &choice}), nil)
+	for _, choice := range []provision.ExpiryChoice{{}, {FollowPlan: true}, {After: 365 * day}, {FollowPlan: true}} {
+		s.Is(s.Mailboxes.SetOwnFolders(s.ctx, s.Anna, provision.FoldersChange{Junk: &choice}), nil)
 		s.passAndExpire(5*day, "Junk", 1)
 		s.expectNotices(1)
 	}

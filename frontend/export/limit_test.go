@@ -1,4 +1,4 @@
-package provision
+package export
 
 import (
 	"encoding/json"
@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -23,7 +24,7 @@ import (
 // word "secret".
 type exportFixture struct {
 	t       *testing.T
-	service *Rules
+	service *Exporter
 	account *lookup.Account
 }
 
@@ -37,7 +38,7 @@ func (f *exportFixture) must(err error) {
 func newExportFixture(t *testing.T) *exportFixture {
 	st := storetest.NewWith(t, storetest.Options{TraceFor: func() time.Duration { return time.Hour }})
 	log := st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
-	s := New(Config{Lookup: st.Lookup, Commit: st.Commit, Audit: log})
+	s := New(provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: log}), nil)
 	ctx, anna := t.Context(), st.Account("anna@example.org", "pw")
 	f := &exportFixture{t: t, service: s, account: anna}
 
@@ -93,10 +94,10 @@ func (f *exportFixture) fillMailbox(name string) mailstore.MailboxID {
 
 // exportFiles returns the files of an export by name.
 func (f *exportFixture) exportFiles(since, until string, metadataOnly bool) map[string]*strings.Builder {
-	limit, err := ParseExportLimit(since, until, metadataOnly)
+	limit, err := ParseLimit(since, until, metadataOnly)
 	f.must(err)
 	files := map[string]*strings.Builder{}
-	_, err = f.service.Exporter.WriteData(f.t.Context(), f.account, limit, func(name string) (io.Writer, error) {
+	_, err = f.service.WriteData(f.t.Context(), f.account, limit, func(name string) (io.Writer, error) {
 		files[name] = &strings.Builder{}
 		return files[name], nil
 	})

@@ -1,4 +1,4 @@
-package provision
+package export
 
 import (
 	"archive/zip"
@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/mbox"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
@@ -41,17 +42,33 @@ type Exporter struct {
 	// Fair, if set, charges accounts for their archives.
 	Fair *fairshare.Scheduler
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
-	ExportAccess func(*lookup.Account, ExportLimit) (any, error)
+	ExportAccess func(*lookup.Account, Limit) (any, error)
 	// ExportPayments, if set, returns the account's payments and subscriptions, for its export.
 	ExportPayments func(*lookup.Account) (any, error)
 
-	Directory     *Directory
-	Terms         *Terms
-	Addresses     *Addresses
-	Preservations *Preservations
-	Mailboxes     *Mailboxes
+	Directory     *provision.Directory
+	Terms         *provision.Terms
+	Addresses     *provision.Addresses
+	Preservations *provision.Preservations
+	Mailboxes     *provision.Mailboxes
 
 	archives archives
+}
+
+// New returns the Exporter for the cluster that the rules apply to.
+func New(rules *provision.Rules, fair *fairshare.Scheduler) *Exporter {
+	return &Exporter{
+		Lookup:        rules.Lookup,
+		Commit:        rules.Commit,
+		Audit:         rules.Directory.Audit,
+		Trace:         rules.Tracer.Trace,
+		Fair:          fair,
+		Directory:     rules.Directory,
+		Terms:         rules.Terms,
+		Addresses:     rules.Addresses,
+		Preservations: rules.Preservations,
+		Mailboxes:     rules.Mailboxes,
+	}
 }
 
 // archives holds the accounts whose archives are being written.
@@ -107,10 +124,10 @@ func (s *Exporter) WriteArchive(ctx context.Context, a *lookup.Account, w io.Wri
 		return err
 	}
 	defer end()
-	if err := s.Directory.checkMajority(ctx); err != nil {
+	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return err
 	}
-	if err := syncAccount(ctx, a); err != nil {
+	if err := provision.SyncAccount(ctx, a); err != nil {
 		return err
 	}
 	scripts, err := a.AllScripts()
@@ -143,7 +160,7 @@ func (s *Exporter) WriteArchive(ctx context.Context, a *lookup.Account, w io.Wri
 	})
 	x := &exporter{
 		a:     a,
-		limit: ExportLimit{withholding: s.Preservations.findWithholding(terms)},
+		limit: Limit{withholding: s.Preservations.FindWithholding(terms)},
 		create: func(name string) (io.Writer, error) {
 			h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}
 			h.SetMode(0o600)
@@ -180,7 +197,7 @@ func (s *Exporter) WriteArchive(ctx context.Context, a *lookup.Account, w io.Wri
 // With a limit, limit.json says what is left out. For metadata, messages.json takes the place of
 // all mail, that of the mailboxes too, and described is the number of messages in it.
 func (s *Exporter) WriteData(
-	ctx context.Context, a *lookup.Account, limit ExportLimit, create func(name string) (io.Writer, error),
+	ctx context.Context, a *lookup.Account, limit Limit, create func(name string) (io.Writer, error),
 ) (described int, err error) {
 	x := &exporter{a: a, limit: limit, create: create}
 	if err := s.writeData(ctx, x); err != nil {
@@ -273,7 +290,7 @@ func listDeletedMail(a *lookup.Account) ([]namedListings, error) {
 // exporter writes the files of one account.
 type exporter struct {
 	a         *lookup.Account
-	limit     ExportLimit
+	limit     Limit
 	create    func(name string) (io.Writer, error)
 	buffer    *bufio.Writer
 	missing   map[string]int // messages without a body, by file

@@ -1,4 +1,7 @@
-package provision
+// Package sweep does the automatic work on accounts. It finds the payments, steps of non-payment and
+// erasures that are due, for which packages billing and provision have the rules. It also mails users
+// whose accounts are full, and lets old mail in Trash and Junk expire.
+package sweep
 
 import (
 	"context"
@@ -10,10 +13,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
+
+// callTimeout bounds one piece of work for one account.
+const callTimeout = 10 * time.Second
 
 const (
 	sweepTick  = time.Second
@@ -31,19 +38,37 @@ type Sweeper struct {
 	// SweepPayments, if set, applies the payments that could not be applied before. Each sweep begins with it.
 	SweepPayments func(context.Context) error
 
-	Settings      *Settings
-	Directory     *Directory
-	Notifier      *Notifier
-	Plans         *Plans
-	Broadcasts    *Broadcasts
-	Terms         *Terms
-	SignUps       *SignUps
-	Preservations *Preservations
-	Closures      *Closures
+	Settings      *provision.Settings
+	Directory     *provision.Directory
+	Notifier      *provision.Notifier
+	Plans         *provision.Plans
+	Broadcasts    *provision.Broadcasts
+	Terms         *provision.Terms
+	SignUps       *provision.SignUps
+	Preservations *provision.Preservations
+	Closures      *provision.Closures
 
 	changed   atomic.Bool // whether the directory has changed since the last sweep
 	heartbeat atomic.Pointer[knownHeartbeat]
 	deferrals deferrals
+}
+
+// New returns the Sweeper for the cluster that the rules apply to.
+func New(rules *provision.Rules) *Sweeper {
+	return &Sweeper{
+		Lookup:        rules.Lookup,
+		Commit:        rules.Commit,
+		Log:           rules.Log,
+		Settings:      rules.Settings,
+		Directory:     rules.Directory,
+		Notifier:      rules.Notifier,
+		Plans:         rules.Plans,
+		Broadcasts:    rules.Broadcasts,
+		Terms:         rules.Terms,
+		SignUps:       rules.SignUps,
+		Preservations: rules.Preservations,
+		Closures:      rules.Closures,
+	}
 }
 
 // NoteChange reports to Run that the directory has changed. It does not block.
@@ -62,7 +87,7 @@ func (s *Sweeper) Run(ctx context.Context, leads func() bool) {
 	tasks.Go(func() { s.repeatChores(ctx, "expunge old mail from Trash and Junk", leads, s.findExpiryChores) })
 
 	var due time.Time
-	var last Policy
+	var last provision.Policy
 	pause := sweepTick
 	for {
 		select {
@@ -75,8 +100,8 @@ func (s *Sweeper) Run(ctx context.Context, leads func() bool) {
 			due = time.Time{}
 			continue
 		}
-		now, _ := s.Settings.readClock()
-		policy := s.Settings.readPolicy()
+		now, _ := s.Settings.ReadClock()
+		policy := s.Settings.ReadPolicy()
 		directoryChanged := s.changed.Swap(false)
 		policyChanged := policy.Schedule != last.Schedule || policy.UndoClose != last.UndoClose
 		if !directoryChanged && !policyChanged && now.Before(due) {
@@ -97,9 +122,9 @@ func (s *Sweeper) Run(ctx context.Context, leads func() bool) {
 // the mails that announce both, and interrupted broadcasts. It returns when to call it again. Any
 // node may call it at any time. It does nothing while logins are closed after a restore (H9).
 func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
-	began, _ := s.Settings.readClock()
+	began, _ := s.Settings.ReadClock()
 	retry := began.Add(sweepRetry)
-	err = s.Directory.checkMajority(ctx)
+	err = s.Directory.CheckMajority(ctx)
 	if err != nil {
 		return retry, err
 	}
@@ -114,7 +139,7 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	if err != nil {
 		return retry, err
 	}
-	now, err := s.Settings.readConditions()
+	now, err := s.Settings.ReadSituation()
 	if err != nil {
 		return retry, err
 	}
@@ -124,14 +149,14 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 		paymentsErr = s.SweepPayments(ctx)
 	}
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
-	broadcasts, broadcastsErr := lookup.ReadRecord[[]broadcast](s.Lookup, recordBroadcasts)
+	broadcasts, broadcastsErr := lookup.ReadRecord[[]provision.BroadcastProgress](s.Lookup, provision.RecordBroadcasts)
 	all, termsErr := s.Lookup.ListTerms()
-	w := &sweep{Sweeper: s, now: now, plans: plans, due: now.time.Add(sweepEvery)}
+	w := &sweep{Sweeper: s, now: now, plans: plans, due: now.Time.Add(sweepEvery)}
 	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr, termsErr))
-	w.recordResult(time.Time{}, s.SignUps.dropReservations(ctx, all))
+	w.recordResult(time.Time{}, s.SignUps.DropReservations(ctx, all))
 	for id, t := range all {
 		at, err := w.sweepAccount(ctx, id, t)
-		if isInterruption(ctx, err) {
+		if provision.IsInterruption(ctx, err) {
 			return retry, errors.Join(err, ctx.Err())
 		}
 		if err != nil {
@@ -140,22 +165,22 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 		w.recordResult(at, err)
 	}
 	if len(w.unannounced) > 0 {
-		w.recordResult(now.time, s.Closures.announceClosures(ctx, now, w.unannounced))
+		w.recordResult(now.Time, s.Closures.AnnounceClosures(ctx, now, w.unannounced))
 	}
 	w.continueBroadcasts(ctx, broadcasts)
 	if w.err != nil {
 		return w.due, w.err
 	}
-	s.Notifier.forgetAttempts()
+	s.Notifier.ForgetAttempts()
 	return w.due, nil
 }
 
 // sweep is one call of Sweep.
 type sweep struct {
 	*Sweeper
-	now         conditions
+	now         provision.Situation
 	plans       lookup.Plans
-	unannounced []closedAccount
+	unannounced []provision.ClosedAccount
 	due         time.Time // of the next sweep
 	err         error     // the first failure
 }
@@ -163,7 +188,7 @@ type sweep struct {
 // recordResult notes the outcome of one piece of work. at is when to look at it again, or zero.
 func (w *sweep) recordResult(at time.Time, err error) {
 	if err != nil {
-		at = w.now.time.Add(sweepRetry)
+		at = w.now.Time.Add(sweepRetry)
 	}
 	if w.err == nil {
 		w.err = err
@@ -179,16 +204,16 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	plan, ok := w.plans[t.Plan]
-	if ok && t.Copied != listCopied(plan) {
-		err := w.Plans.applyPlan(ctx, id, t)
+	if ok && t.Copied != provision.ListCopied(plan) {
+		err := w.Plans.ApplyPlan(ctx, id, t)
 		if err != nil {
 			return time.Time{}, err
 		}
 	}
-	w.recordResult(w.Preservations.sweepPreservation(ctx, w.now, id, t))
-	w.recordResult(w.Terms.endFormerUndelete(ctx, w.now, id, t.FormerUndelete))
+	w.recordResult(w.Preservations.SweepPreservation(ctx, w.now, id, t))
+	w.recordResult(w.Terms.EndFormerUndelete(ctx, w.now, id, t.FormerUndelete))
 	if t.Closure.By == "" {
-		return w.Terms.sweepUnpaid(ctx, w.now, id, t)
+		return w.Terms.SweepUnpaid(ctx, w.now, id, t)
 	}
 	info, err := w.Lookup.AccountByID(id)
 	if err != nil {
@@ -197,29 +222,29 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 	if info.Status != lookup.Reopenable {
 		return time.Time{}, nil
 	}
-	closed := closedAccount{info: info, terms: t}
-	if !w.now.needsAnnouncement(t, info.Suspended) {
-		return w.Closures.sweepClosed(ctx, w.now, closed)
+	closed := provision.ClosedAccount{Info: info, Terms: t}
+	if !w.now.NeedsAnnouncement(t, info.Suspended) {
+		return w.Closures.SweepClosed(ctx, w.now, closed)
 	}
 	if t.IsPending() {
-		return w.now.time, w.SignUps.extendPending(ctx, w.now, id)
+		return w.now.Time, w.SignUps.ExtendPending(ctx, w.now, id)
 	}
 	w.unannounced = append(w.unannounced, closed)
 	return time.Time{}, nil
 }
 
 // continueBroadcasts finishes the broadcasts that their senders have abandoned.
-func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []broadcast) {
+func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []provision.BroadcastProgress) {
 	for _, b := range broadcasts {
-		if !b.isRunning() {
+		if !b.IsRunning() {
 			continue
 		}
-		abandoned := b.Updated.Add(abandonedAfter)
-		if w.now.time.Before(abandoned) {
+		abandoned := b.Updated.Add(provision.AbandonedAfter)
+		if w.now.Time.Before(abandoned) {
 			w.recordResult(abandoned, nil)
 			continue
 		}
-		_, err := w.Broadcasts.finishBroadcast(ctx, b.ID)
+		_, err := w.Broadcasts.FinishBroadcast(ctx, b.ID)
 		w.recordResult(time.Time{}, err)
 	}
 }

@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 // This file expunges old messages from Trash and Junk, after a time that the user has chosen or was
 // mailed (H25).
@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -41,15 +42,15 @@ type expiryFacts struct {
 	// restricted means that the user cannot move a message out of the folder, or that ages are unreliable.
 	restricted bool
 
-	conditions
+	now provision.Situation
 }
 
 // chooseAction returns the next action, and the record that results from it.
 func (f expiryFacts) chooseAction() (expiryAction, lookup.Expiry) {
 	next := f.Expiry
 	restart := func() {
-		next.Since = f.waitStart
-		next.Incarnation = f.incarnation
+		next.Since = f.now.WaitStart
+		next.Incarnation = f.now.Incarnation
 		next.Interrupted = false
 	}
 	switch {
@@ -62,16 +63,16 @@ func (f expiryFacts) chooseAction() (expiryAction, lookup.Expiry) {
 		// This is recorded in a pause too, because the pause may outlast the restriction.
 		next.Interrupted = true
 		return expiryRecords, next
-	case f.restricted || f.pause != "":
+	case f.restricted || f.now.Pause != "":
 		return expiryWaits, next
 	case f.after != f.Known || f.wasRestored():
 		restart()
 		next.Known = f.after
 		next.Notices++
 		return expiryAnnounces, next
-	case f.time.Before(findLatest(f.Oldest, f.Since).Add(f.after)):
+	case f.now.Time.Before(provision.FindLatest(f.Oldest, f.Since).Add(f.after)):
 		return expiryWaits, next
-	case f.Interrupted || f.Incarnation != f.incarnation:
+	case f.Interrupted || f.Incarnation != f.now.Incarnation:
 		// The user could not rescue mail for some time.
 		restart()
 		return expiryRecords, next
@@ -83,15 +84,15 @@ func (f expiryFacts) chooseAction() (expiryAction, lookup.Expiry) {
 // That may have undone a later choice of the user.
 func (f expiryFacts) wasRestored() bool {
 	then, _, _ := strings.Cut(f.Incarnation, "+") // the rest counts outages
-	now, _, _ := strings.Cut(f.incarnation, "+")
+	now, _, _ := strings.Cut(f.now.Incarnation, "+")
 	return then != now
 }
 
 // readExpiryFacts returns the facts about a folder as this node knows them. It opens no keys.
 func (s *Sweeper) readExpiryFacts(
-	now conditions, id mailstore.AccountID, folder expiringFolder, plan lookup.Plan, settings lookup.FolderSettings,
+	now provision.Situation, id mailstore.AccountID, folder provision.ExpiringFolder, plan lookup.Plan, settings lookup.FolderSettings,
 ) (expiryFacts, error) {
-	f := expiryFacts{Expiry: *folder.findExpiry(&settings), after: folder.findInPlan(plan), conditions: now}
+	f := expiryFacts{Expiry: *folder.FindExpiry(&settings), after: folder.FindInPlan(plan), now: now}
 	if f.After != nil {
 		f.after = *f.After
 	}
@@ -99,7 +100,7 @@ func (s *Sweeper) readExpiryFacts(
 		return f, nil
 	}
 	var err error
-	f.Aging, err = s.Lookup.FindOldest(id, folder.use)
+	f.Aging, err = s.Lookup.FindOldest(id, folder.Use)
 	if err != nil || f.Oldest.IsZero() {
 		return f, err
 	}
@@ -109,7 +110,7 @@ func (s *Sweeper) readExpiryFacts(
 	}
 	// The cluster's time ignores clock jumps (H21). While it lags, messages get save dates that are
 	// too early.
-	timeLags := now.waitStart.Sub(now.time) > outageAfter
+	timeLags := now.WaitStart.Sub(now.Time) > outageAfter
 	f.restricted = timeLags || info.Status != lookup.Active || info.Step >= lookup.StepReadOnly
 	return f, nil
 }
@@ -138,7 +139,7 @@ func (s *Sweeper) listExpiringPlans() (map[mailstore.AccountID]lookup.Plan, erro
 
 // findExpiryChores returns the work for all folders in which expiry has something to do.
 func (s *Sweeper) findExpiryChores() ([]chore, error) {
-	now, err := s.Settings.readConditions()
+	now, err := s.Settings.ReadSituation()
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +157,7 @@ func (s *Sweeper) findExpiryChores() ([]chore, error) {
 	}
 	var chores []chore
 	for id, own := range settings {
-		for _, folder := range expiringFolders {
+		for _, folder := range provision.ExpiringFolders {
 			facts, err := s.readExpiryFacts(now, id, folder, plans[id], own)
 			if err != nil {
 				damage = fmt.Errorf("account %v: %w", id, err)
@@ -172,7 +173,7 @@ func (s *Sweeper) findExpiryChores() ([]chore, error) {
 }
 
 // expireFolder does what is due in one folder. Any node may call it at any time.
-func (s *Sweeper) expireFolder(ctx context.Context, id mailstore.AccountID, folder expiringFolder) error {
+func (s *Sweeper) expireFolder(ctx context.Context, id mailstore.AccountID, folder provision.ExpiringFolder) error {
 	for range expiryPieces {
 		more, err := s.advanceExpiry(ctx, id, folder)
 		if err != nil || !more {
@@ -184,7 +185,7 @@ func (s *Sweeper) expireFolder(ctx context.Context, id mailstore.AccountID, fold
 
 // advanceExpiry takes one action in a folder, and reports whether it has expunged messages. It reads
 // the pause, the plan and the settings linearizably first.
-func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, folder expiringFolder) (bool, error) {
+func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, folder provision.ExpiringFolder) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	// An outage must be counted before anything expires, and the sweep may not have run since.
@@ -199,7 +200,7 @@ func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, fol
 	var facts expiryFacts
 	var action expiryAction
 	err = commit.ChangeAccountRecord(ctx, s.Commit, id, lookup.RecordFolders, func(settings *lookup.FolderSettings) error {
-		now, err := s.Settings.readConditions()
+		now, err := s.Settings.ReadSituation()
 		if err != nil {
 			return err
 		}
@@ -216,28 +217,28 @@ func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, fol
 		if action == expiryAnnounces {
 			return s.announceExpiry(ctx, a, folder, facts.Mailbox, next, settings)
 		}
-		*folder.findExpiry(settings) = next
+		*folder.FindExpiry(settings) = next
 		return nil
 	})
 	if err != nil || action != expiryExpunges {
 		return false, err
 	}
-	uids, err := a.ListSavedUntil(facts.Mailbox, facts.time.Add(-facts.after), expiryPiece)
+	uids, err := a.ListSavedUntil(facts.Mailbox, facts.now.Time.Add(-facts.after), expiryPiece)
 	if err != nil {
 		return false, err
 	}
 	err = s.Commit.RemoveAtOnce(ctx, a, facts.Mailbox, uids)
 	if err != nil {
-		return false, fmt.Errorf("expunge old messages from %s: %w", folder.name, err)
+		return false, fmt.Errorf("expunge old messages from %s: %w", folder.Name, err)
 	}
-	s.Log.Info("old messages have expired", "account", id, "folder", folder.name, "messages", len(uids))
+	s.Log.Info("old messages have expired", "account", id, "folder", folder.Name, "messages", len(uids))
 	return true, nil
 }
 
 // announceExpiry mails the user the time of next, and then puts next into the settings. It does
 // neither while the mail would disturb an import. The mail names box, which may have been renamed.
 func (s *Sweeper) announceExpiry(
-	ctx context.Context, a *lookup.Account, folder expiringFolder, box mailstore.MailboxID,
+	ctx context.Context, a *lookup.Account, folder provision.ExpiringFolder, box mailstore.MailboxID,
 	next lookup.Expiry, settings *lookup.FolderSettings,
 ) error {
 	migrating, err := a.IsMigrating()
@@ -246,20 +247,20 @@ func (s *Sweeper) announceExpiry(
 	}
 	mailbox, err := a.MailboxByID(box)
 	if err != nil {
-		return fmt.Errorf("read the name of %s: %w", folder.name, err)
+		return fmt.Errorf("read the name of %s: %w", folder.Name, err)
 	}
-	after := DescribeDuration(next.Known)
-	subject := fmt.Sprintf("Your mail account empties %s by itself", folder.name)
+	after := provision.DescribeDuration(next.Known)
+	subject := fmt.Sprintf("Your mail account empties %s by itself", folder.Name)
 	text := fmt.Sprintf("In your account %s, a message is deleted when it has been in the folder \"%.*s\" for %s. "+
 		"For the messages that are there now, that time begins with this mail.\n"+
 		"\nTo keep a message, move it to another folder.\n", a.Address(), maxFolderName, mailbox.Name, after)
-	text += s.Settings.referToFolders("You can choose another time, or never,")
+	text += s.Settings.ReferToFolders("You can choose another time, or never,")
 	// The operation id follows from the record, so a repetition by any node stores no second mail.
-	op := deriveOp(fmt.Sprintln("expiry", a.ID(), folder.name, next.Known, next.Notices))
-	err = s.Notifier.deliverAdvice(ctx, op, a, subject, text)
+	op := provision.DeriveOp(fmt.Sprintln("expiry", a.ID(), folder.Name, next.Known, next.Notices))
+	err = s.Notifier.DeliverAdvice(ctx, op, a, subject, text)
 	if err != nil {
 		return err
 	}
-	*folder.findExpiry(settings) = next
+	*folder.FindExpiry(settings) = next
 	return nil
 }

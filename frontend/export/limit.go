@@ -1,4 +1,4 @@
-package provision
+package export
 
 import (
 	"context"
@@ -8,15 +8,16 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/migrate"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// ExportLimit restricts an export. Its zero value allows everything.
+// Limit restricts an export. Its zero value allows everything.
 //
 // Any limit leaves out the texts that the user wrote outside of messages: Sieve scripts, which hold
 // the vacation reply, annotations, and the notes of addresses. They are content, and belong to no day.
-type ExportLimit struct {
+type Limit struct {
 	// since and until are the beginnings of the first and the last day in UTC, or nil for no bound.
 	since, until *time.Time
 	metadataOnly bool
@@ -25,33 +26,33 @@ type ExportLimit struct {
 	withholding lookup.Withholding
 }
 
-// ParseExportLimit returns the limit to the days from since to until, both included. A day is
+// ParseLimit returns the limit to the days from since to until, both included. A day is
 // written as 2027-01-31 and is one in UTC. An empty day sets no bound.
-func ParseExportLimit(since, until string, metadataOnly bool) (ExportLimit, error) {
-	first, err := parseOptionalDay(since)
+func ParseLimit(since, until string, metadataOnly bool) (Limit, error) {
+	first, err := provision.ParseOptionalDay(since)
 	if err != nil {
-		return ExportLimit{}, err
+		return Limit{}, err
 	}
-	last, err := parseOptionalDay(until)
+	last, err := provision.ParseOptionalDay(until)
 	if err != nil {
-		return ExportLimit{}, err
+		return Limit{}, err
 	}
 	if first != nil && last != nil && last.Before(*first) {
-		return ExportLimit{}, mailstore.NewError(mailstore.ErrBadName, "the last day is before the first day")
+		return Limit{}, mailstore.NewError(mailstore.ErrBadName, "the last day is before the first day")
 	}
-	return ExportLimit{since: first, until: last, metadataOnly: metadataOnly}, nil
+	return Limit{since: first, until: last, metadataOnly: metadataOnly}, nil
 }
 
 // IsSet reports whether the limit leaves anything out.
-func (l ExportLimit) IsSet() bool { return l.metadataOnly || l.hasDays() }
+func (l Limit) IsSet() bool { return l.metadataOnly || l.hasDays() }
 
 // IsMetadataOnly reports whether the limit leaves out the content of messages.
-func (l ExportLimit) IsMetadataOnly() bool { return l.metadataOnly }
+func (l Limit) IsMetadataOnly() bool { return l.metadataOnly }
 
-func (l ExportLimit) hasDays() bool { return l.since != nil || l.until != nil }
+func (l Limit) hasDays() bool { return l.since != nil || l.until != nil }
 
 // IncludesTime reports whether t is within the limit's days.
-func (l ExportLimit) IncludesTime(t time.Time) bool {
+func (l Limit) IncludesTime(t time.Time) bool {
 	if l.since != nil && t.Before(*l.since) {
 		return false
 	}
@@ -59,7 +60,7 @@ func (l ExportLimit) IncludesTime(t time.Time) bool {
 }
 
 // ListWords returns the limit as words for an audit record, such as since=2027-01-01.
-func (l ExportLimit) ListWords() []string {
+func (l Limit) ListWords() []string {
 	var words []string
 	if l.since != nil {
 		words = append(words, "since="+l.since.Format(time.DateOnly))
@@ -74,7 +75,7 @@ func (l ExportLimit) ListWords() []string {
 }
 
 // describeLimit returns the content of limit.json.
-func (l ExportLimit) describeLimit() object {
+func (l Limit) describeLimit() object {
 	out := object{"metadata_only": l.metadataOnly}
 	leftOut := []string{"Sieve scripts and vacation replies", "annotations", "notes of addresses", "payments"}
 	if l.since != nil {
@@ -99,7 +100,7 @@ func (l ExportLimit) describeLimit() object {
 }
 
 // FilterMessages returns the Listing of those messages whose internal date is within the limit's days.
-func (l ExportLimit) FilterMessages(list Listing) Listing {
+func (l Limit) FilterMessages(list Listing) Listing {
 	return func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
 		return list(v, first, func(m *mailstore.Message) error {
 			if !l.IncludesTime(m.InternalDate) {
@@ -111,7 +112,7 @@ func (l ExportLimit) FilterMessages(list Listing) Listing {
 }
 
 // excludesAll reports whether the limit has days, and no listed message is within them.
-func (l ExportLimit) excludesAll(a *lookup.Account, listings []Listing) (bool, error) {
+func (l Limit) excludesAll(a *lookup.Account, listings []Listing) (bool, error) {
 	if !l.hasDays() {
 		return false, nil
 	}
@@ -128,8 +129,8 @@ func (l ExportLimit) excludesAll(a *lookup.Account, listings []Listing) (bool, e
 }
 
 // filterEvents returns a function that calls add with what the limit allows of an event of the trace.
-func (l ExportLimit) filterEvents(add func(any) error) func(TraceEvent) error {
-	return func(e TraceEvent) error {
+func (l Limit) filterEvents(add func(any) error) func(provision.TraceEvent) error {
+	return func(e provision.TraceEvent) error {
 		if !l.IncludesTime(e.Time) {
 			return nil
 		}
@@ -141,7 +142,7 @@ func (l ExportLimit) filterEvents(add func(any) error) func(TraceEvent) error {
 }
 
 // CountMessages returns how many messages of a mailbox are within the limit's days.
-func (l ExportLimit) CountMessages(a *lookup.Account, box *mailstore.Mailbox) (uint32, error) {
+func (l Limit) CountMessages(a *lookup.Account, box *mailstore.Mailbox) (uint32, error) {
 	if !l.hasDays() {
 		return box.Exists, nil
 	}

@@ -1,4 +1,4 @@
-package provision
+package export
 
 // This file adds what a preservation has kept to the operator's export.
 

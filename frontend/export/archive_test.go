@@ -1,4 +1,4 @@
-package provision
+package export
 
 import (
 	"archive/zip"
@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -34,7 +35,7 @@ func TestWriteArchive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := New(Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})})
+	s := New(provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})}), nil)
 	anna, bo := st.Account("anna@example.org", "pw"), st.Account("bo@example.org", "pw")
 	fill := func(name string, n int, text string) mailstore.MailboxID {
 		box, err := st.Commit.Create(ctx, anna, name, 0)
@@ -61,8 +62,8 @@ func TestWriteArchive(t *testing.T) {
 	must(st.Commit.SetACL(ctx, anna, shared, bo.ID(), commit.Set, mailstore.RightLookup))
 	must(st.Commit.PutScript(ctx, anna, "../rules", []byte("keep;")))
 	must(st.Commit.SetForward(ctx, "anna@example.org", []string{"anna@example.net"}))
-	must(s.Directory.Audit.Write(ctx, audit.Event{Who: audit.Who{User: "operator-name"}, Verb: "account passwd", Account: anna.ID()}))
-	must(s.Directory.Audit.Write(ctx, audit.Event{Verb: "former owner", Account: bo.ID(), Object: "anna@example.org"}))
+	must(s.Audit.Write(ctx, audit.Event{Who: audit.Who{User: "operator-name"}, Verb: "account passwd", Account: anna.ID()}))
+	must(s.Audit.Write(ctx, audit.Event{Verb: "former owner", Account: bo.ID(), Object: "anna@example.org"}))
 	for id, to := range map[mailstore.AccountID]string{anna.ID(): "friend@example.net", bo.ID(): "stranger@example.net"} {
 		out := &commit.Outgoing{Account: id, Envelope: mailstore.Envelope{To: []mailstore.Addressee{{Address: to}}}}
 		_, _, err := st.Commit.Send(ctx, commit.NewOp(), &commit.Message{Raw: []byte("Subject: x\r\n\r\n")}, out, nil)
@@ -70,7 +71,7 @@ func TestWriteArchive(t *testing.T) {
 	}
 
 	var archive bytes.Buffer
-	must(s.Exporter.WriteArchive(ctx, anna, &archive))
+	must(s.WriteArchive(ctx, anna, &archive))
 	z, err := zip.NewReader(bytes.NewReader(archive.Bytes()), int64(archive.Len()))
 	must(err)
 	files := map[string]string{}
@@ -104,7 +105,7 @@ func TestWriteArchive(t *testing.T) {
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var second error
-	if err := s.Exporter.WriteArchive(running, anna, hookedWriter(func() { second = s.Exporter.WriteArchive(ctx, anna, io.Discard); cancel() })); !errors.Is(err, context.Canceled) {
+	if err := s.WriteArchive(running, anna, hookedWriter(func() { second = s.WriteArchive(ctx, anna, io.Discard); cancel() })); !errors.Is(err, context.Canceled) {
 		t.Errorf("a cancelled download: %v", err)
 	}
 	if !errors.Is(second, mailstore.ErrLimit) {
@@ -114,7 +115,7 @@ func TestWriteArchive(t *testing.T) {
 	_, _, err = st.Commit.LockAccount(ctx, anna.ID(), []byte("pw"))
 	must(err)
 	anna = st.Open(anna.ID())
-	if err := s.Exporter.WriteArchive(ctx, anna, io.Discard); !errors.Is(err, mailstore.ErrLocked) {
+	if err := s.WriteArchive(ctx, anna, io.Discard); !errors.Is(err, mailstore.ErrLocked) {
 		t.Errorf("without the lock key: %v", err)
 	}
 	login, err := st.Lookup.Credentials(anna)
@@ -123,5 +124,5 @@ func TestWriteArchive(t *testing.T) {
 	must(err)
 	anna, err = anna.With(key)
 	must(err)
-	must(s.Exporter.WriteArchive(ctx, anna, io.Discard))
+	must(s.WriteArchive(ctx, anna, io.Discard))
 }

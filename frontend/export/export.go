@@ -1,4 +1,6 @@
-package provision
+// Package export writes all that the cluster stores about an account: the user's download, and the
+// operator's export, which can be limited to days or to metadata.
+package export
 
 import (
 	"context"
@@ -8,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -19,7 +22,7 @@ import (
 // are only ever added.
 var dataFiles = []struct {
 	name string
-	read func(*Exporter, context.Context, *lookup.Account, ExportLimit) (any, error)
+	read func(*Exporter, context.Context, *lookup.Account, Limit) (any, error)
 }{
 	{"account.json", (*Exporter).exportFacts},
 	{"terms.json", (*Exporter).exportTerms},
@@ -67,7 +70,7 @@ func writeJSON(w io.Writer, value any) error {
 	return err
 }
 
-func (s *Exporter) exportFacts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportFacts(_ context.Context, a *lookup.Account, limit Limit) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
 	if err != nil {
 		return nil, err
@@ -132,7 +135,7 @@ func (s *Exporter) exportFacts(_ context.Context, a *lookup.Account, limit Expor
 	return facts, nil
 }
 
-func (s *Exporter) exportTerms(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportTerms(_ context.Context, a *lookup.Account, limit Limit) (any, error) {
 	st, err := s.Terms.DescribeStanding(a)
 	if err != nil {
 		return nil, err
@@ -157,10 +160,10 @@ func (s *Exporter) exportTerms(_ context.Context, a *lookup.Account, limit Expor
 	return out, err
 }
 
-func (s *Exporter) exportTrace(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportTrace(ctx context.Context, a *lookup.Account, limit Limit) (any, error) {
 	keep := s.Commit.TraceFor()
 	if keep == 0 {
-		return []TraceEvent{}, nil
+		return []provision.TraceEvent{}, nil
 	}
 	if err := s.Trace.Flush(ctx, false); err != nil {
 		return nil, err
@@ -170,7 +173,7 @@ func (s *Exporter) exportTrace(ctx context.Context, a *lookup.Account, limit Exp
 	}), nil
 }
 
-func (s *Exporter) exportAccess(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportAccess(_ context.Context, a *lookup.Account, limit Limit) (any, error) {
 	if s.ExportAccess == nil {
 		return object{}, nil
 	}
@@ -179,7 +182,7 @@ func (s *Exporter) exportAccess(_ context.Context, a *lookup.Account, limit Expo
 
 // exportAnnotations returns annotations (RFC 5464) by name. A value that is not UTF-8 is given
 // in base64. With a limit the result is nil.
-func exportAnnotations(a *lookup.Account, box mailstore.MailboxID, limit ExportLimit) (object, error) {
+func exportAnnotations(a *lookup.Account, box mailstore.MailboxID, limit Limit) (object, error) {
 	if limit.IsSet() {
 		return nil, nil
 	}
@@ -197,7 +200,7 @@ func exportAnnotations(a *lookup.Account, box mailstore.MailboxID, limit ExportL
 	return out, nil
 }
 
-func (s *Exporter) exportAddresses(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportAddresses(ctx context.Context, a *lookup.Account, limit Limit) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
 	if err != nil {
 		return nil, err
@@ -258,7 +261,7 @@ func (s *Exporter) forEachAccount(ctx context.Context, ids []mailstore.AccountID
 // specialUses names the bits of mailstore.Mailbox.SpecialUse, the lowest first.
 var specialUses = []string{`\All`, `\Archive`, `\Drafts`, `\Flagged`, `\Junk`, `\Sent`, `\Trash`}
 
-func (s *Exporter) exportMailboxes(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportMailboxes(_ context.Context, a *lookup.Account, limit Limit) (any, error) {
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
 		return nil, err
@@ -305,7 +308,7 @@ func listSpecialUses(use mailstore.SpecialUse) []string {
 
 // exportShares lists the mailboxes that the account shares, and those of others that its user
 // may see.
-func (s *Exporter) exportShares(ctx context.Context, a *lookup.Account, _ ExportLimit) (any, error) {
+func (s *Exporter) exportShares(ctx context.Context, a *lookup.Account, _ Limit) (any, error) {
 	users, err := s.Lookup.SharesOf(a.ID())
 	if err != nil {
 		return nil, err
@@ -349,7 +352,7 @@ func addShares(add func(any) error, owner, user, viewer *lookup.Account) error {
 }
 
 // exportScripts lists every stored version of the Sieve scripts.
-func (s *Exporter) exportScripts(_ context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportScripts(_ context.Context, a *lookup.Account, limit Limit) (any, error) {
 	if limit.IsSet() {
 		return nil, nil
 	}
@@ -378,16 +381,16 @@ func (s *Exporter) exportScripts(_ context.Context, a *lookup.Account, limit Exp
 	return out, nil
 }
 
-func (s *Exporter) exportDeleted(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportDeleted(ctx context.Context, a *lookup.Account, limit Limit) (any, error) {
 	if limit.hasDays() {
 		return nil, nil
 	}
 	deleted, err := s.Mailboxes.ListDeleted(ctx, a)
-	return append([]DeletedMailbox{}, deleted.Mailboxes...), err
+	return append([]provision.DeletedMailbox{}, deleted.Mailboxes...), err
 }
 
 // exportOutgoing lists the queued and the finished mail to the outside.
-func (s *Exporter) exportOutgoing(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportOutgoing(ctx context.Context, a *lookup.Account, limit Limit) (any, error) {
 	return jsonList(func(add func(any) error) error {
 		return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID(), History: true}, func(e *lookup.Entry) error {
 			created := time.UnixMilli(int64(e.Created)).UTC()
@@ -419,7 +422,7 @@ func (s *Exporter) exportOutgoing(ctx context.Context, a *lookup.Account, limit 
 
 // exportAudit lists the audit records about the account. It selects them by id, because an
 // address may have had another owner, and does not name the operators.
-func (s *Exporter) exportAudit(ctx context.Context, a *lookup.Account, limit ExportLimit) (any, error) {
+func (s *Exporter) exportAudit(ctx context.Context, a *lookup.Account, limit Limit) (any, error) {
 	return jsonList(func(add func(any) error) error {
 		var after uint64
 		for {
@@ -446,11 +449,11 @@ const auditPageSize = 1000
 // readAuditPage returns an account's audit records that follow the number after, and the number of
 // the last record that it has read.
 func (s *Exporter) readAuditPage(
-	ctx context.Context, account mailstore.AccountID, after uint64, limit ExportLimit,
+	ctx context.Context, account mailstore.AccountID, after uint64, limit Limit,
 ) (page []object, last uint64, err error) {
 	err = s.Audit.List(ctx, after, func(r *audit.Record) bool {
 		last = r.Seq
-		if r.Account == account && limit.IncludesTime(r.Time) && !isWithheld(limit.withholding, r) {
+		if r.Account == account && limit.IncludesTime(r.Time) && !provision.IsWithheld(limit.withholding, r) {
 			page = append(page, object{
 				"time":    r.Time.UTC(),
 				"verb":    r.Verb,

@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 // This file mails users whose accounts are full, or nearly so.
 
@@ -16,6 +16,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -188,7 +189,7 @@ func (w *quotaWatch) findChores() ([]chore, error) {
 	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, err
 	}
-	now, _ := w.Settings.readClock()
+	now, _ := w.Settings.ReadClock()
 	maps.DeleteFunc(quotas, func(id mailstore.AccountID, q lookup.Quota) bool {
 		return !given[id].isOutdated(now, measureUse(q), false)
 	})
@@ -221,7 +222,7 @@ func (s *Sweeper) needsQuotaNotice(a *lookup.Account, deferred bool) (bool, erro
 	if err != nil {
 		return false, err
 	}
-	now, _ := s.Settings.readClock()
+	now, _ := s.Settings.ReadClock()
 	if !given.isOutdated(now, measureUse(quota), deferred) {
 		return false, nil
 	}
@@ -253,7 +254,7 @@ func (s *Sweeper) announceQuota(ctx context.Context, id mailstore.AccountID, def
 		if err != nil {
 			return err
 		}
-		now, _ := s.Settings.readClock()
+		now, _ := s.Settings.ReadClock()
 		level := n.recordUse(now, measureUse(quota), deferred)
 		if level == levelNone {
 			return nil
@@ -263,8 +264,8 @@ func (s *Sweeper) announceQuota(ctx context.Context, id mailstore.AccountID, def
 			return err
 		}
 		// The operation id follows from the record, so a repetition by any node stores no second mail.
-		op := deriveOp(fmt.Sprintln("quota", id, level, n.Levels[level].Count))
-		return s.Notifier.deliverAdvice(ctx, op, a, quotaSubjects[level], text)
+		op := provision.DeriveOp(fmt.Sprintln("quota", id, level, n.Levels[level].Count))
+		return s.Notifier.DeliverAdvice(ctx, op, a, quotaSubjects[level], text)
 	})
 }
 
@@ -301,7 +302,7 @@ func (s *Sweeper) composeQuotaNotice(a *lookup.Account, q lookup.Quota, level qu
 	}
 	b.WriteString("\nTo make room, delete mail that you do not need, and then empty Trash and Junk. " +
 		"Or ask your provider for more space.\n")
-	b.WriteString(s.Settings.referToFolders("You can let Trash and Junk empty themselves"))
+	b.WriteString(s.Settings.ReferToFolders("You can let Trash and Junk empty themselves"))
 	return b.String(), nil
 }
 

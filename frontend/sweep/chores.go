@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 // This file runs the work that depends on what is in mailboxes. The sweep sees only the directory.
 
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -56,7 +57,7 @@ func (s *Sweeper) repeatChores(ctx context.Context, what string, isResponsible f
 func runChores(ctx context.Context, chores []chore) (first error) {
 	for _, c := range chores {
 		err := c.run(ctx)
-		if isInterruption(ctx, err) {
+		if provision.IsInterruption(ctx, err) {
 			return errors.Join(err, ctx.Err())
 		}
 		isErased := errors.Is(err, mailstore.ErrNoAccount)

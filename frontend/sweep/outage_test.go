@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 import (
 	"context"
@@ -6,17 +6,17 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // restartAfter lets time pass while no node runs, and sweeps in a new process.
 func (s *shop) restartAfter(outage time.Duration) {
 	s.Helper()
-	old := s.Rules
-	s.Rules = New(Config{
-		Lookup: old.Lookup, Commit: old.Commit, Domains: old.Domains, Log: old.Log, Policy: old.Settings.Policy,
-		Clock: old.Settings.Clock, WallClock: old.Settings.WallClock, Clients: old.Directory.Clients,
-	})
+	wallClock := s.Settings.WallClock
+	s.Rules = s.NewRules()
+	s.Settings.WallClock = wallClock
+	s.sweeper = New(s.Rules)
 	s.pass(outage)
 }
 
@@ -33,10 +33,10 @@ func (s *shop) expectErasureAfter(wait time.Duration) {
 func TestOutageRestartsWaits(t *testing.T) {
 	s := newShop(t)
 	s.closeUnpaid()
-	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.SetTerms(bo, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	s.restartAfter(40 * day)
-	s.expect(s.anna, lookup.StepClosed, 2)
-	s.expect(s.bo, lookup.StepDeferred, 2)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 2)
+	s.ExpectStep(s.Bo, lookup.StepDeferred, 2)
 	s.expectErasureAfter(7 * day)
 }
 
@@ -44,7 +44,7 @@ func TestShortOutageRestartsNoWait(t *testing.T) {
 	s := newShop(t)
 	s.closeUnpaid()
 	s.restartAfter(30 * time.Minute)
-	s.expect(s.anna, lookup.StepClosed, 1)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 1)
 	s.expectErasureAfter(7*day - 30*time.Minute)
 }
 
@@ -59,7 +59,7 @@ func TestClockJumpAfterRestartIsNoOutage(t *testing.T) {
 func TestOutageWithoutRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t)
-		s.close(anna, false)
+		s.CloseAccount(anna, false)
 		s.pass(0)
 		s.pass(7*day - time.Hour)
 		<-time.After(2 * time.Hour)
@@ -72,13 +72,13 @@ func TestIdleClusterHasNoOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShop(t)
 		s.Settings.WallClock = time.Now
-		s.close(anna, false)
+		s.CloseAccount(anna, false)
 		s.pass(0)
 		ctx, stop := context.WithTimeout(s.ctx, 3*outageAfter)
 		defer stop()
-		s.Sweeper.keepHeartbeat(ctx, func() bool { return true })
+		s.sweeper.keepHeartbeat(ctx, func() bool { return true })
 		s.pass(0)
-		s.expect(s.anna, lookup.StepClosed, 1)
+		s.ExpectStep(s.Anna, lookup.StepClosed, 1)
 	})
 }
 
@@ -86,41 +86,41 @@ func TestIdleClusterHasNoOutage(t *testing.T) {
 func TestWaitBeginsByWallClock(t *testing.T) {
 	s := newShop(t)
 	lag := 40 * day
-	s.Settings.WallClock = func() time.Time { return s.store.Now().Add(lag) }
+	s.Settings.WallClock = func() time.Time { return s.Store.Now().Add(lag) }
 	closed, err := s.Closures.CloseAccount(s.ctx, anna, true)
-	s.is(err, nil)
+	s.Is(err, nil)
 	if closed.Erasure.Before(s.Settings.WallClock().Add(6 * day)) {
 		t.Errorf("at %v, the erasure is planned for %v", s.Settings.WallClock(), closed.Erasure)
 	}
-	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.SetTerms(bo, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	s.pass(0)
 
-	s.store.Advance(lag)
+	s.Store.Advance(lag)
 	lag = 0
 	s.expectErasureAfter(7 * day)
-	s.expect(s.bo, lookup.StepDeferred, 1)
+	s.ExpectStep(s.Bo, lookup.StepDeferred, 1)
 }
 
 // A clock that falls back for a moment must not replace a wait by one that is over.
 func TestClockFallingBackShortensNoWait(t *testing.T) {
 	s := newShop(t)
 	lag := 40 * day
-	s.Settings.WallClock = func() time.Time { return s.store.Now().Add(lag) }
+	s.Settings.WallClock = func() time.Time { return s.Store.Now().Add(lag) }
 	s.closeUnpaid()
-	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.SetTerms(bo, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	lag = 0
 	s.pass(0)
 
-	s.store.Advance(40 * day)
+	s.Store.Advance(40 * day)
 	s.expectErasureAfter(7 * day)
-	s.expect(s.bo, lookup.StepDeferred, 1)
+	s.ExpectStep(s.Bo, lookup.StepDeferred, 1)
 }
 
 // The leader announces a close, so the clock of the node that took the command decides nothing.
 func TestCloseOnNodeWithWrongClock(t *testing.T) {
 	s := newShop(t)
-	s.Settings.WallClock = func() time.Time { return s.store.Now().AddDate(1, 0, 0) }
-	s.close(anna, false)
+	s.Settings.WallClock = func() time.Time { return s.Store.Now().AddDate(1, 0, 0) }
+	s.CloseAccount(anna, false)
 	s.Settings.WallClock = nil
 	s.pass(0)
 	s.expectErasureAfter(7 * day)

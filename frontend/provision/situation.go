@@ -9,54 +9,54 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// conditions holds what an automatic step depends on, beside its account.
-type conditions struct {
+// Situation holds what an automatic step depends on, beside its account.
+type Situation struct {
 	policy    Policy
-	time      time.Time // by which waits end
-	waitStart time.Time // see findWaitStart
-	// incarnation changes with each restore, recovery and outage, which void all announcements.
-	incarnation string
-	pause       string // see lookup.Reader.ReadErasurePause
+	Time      time.Time // by which waits end
+	WaitStart time.Time // see FindWaitStart
+	// Incarnation changes with each restore, recovery and outage, which void all announcements.
+	Incarnation string
+	Pause       string // see lookup.Reader.ReadErasurePause
 }
 
-// readConditions returns the conditions as this node knows them.
-func (s *Settings) readConditions() (conditions, error) {
+// ReadSituation returns the situation as this node knows them.
+func (s *Settings) ReadSituation() (Situation, error) {
 	pause, err := s.Lookup.ReadErasurePause()
 	if err != nil {
-		return conditions{}, err
+		return Situation{}, err
 	}
-	beat, err := lookup.ReadRecord[heartbeat](s.Lookup, recordHeartbeat)
+	beat, err := lookup.ReadRecord[Heartbeat](s.Lookup, RecordHeartbeat)
 	if err != nil {
-		return conditions{}, err
+		return Situation{}, err
 	}
-	now, incarnation := s.readClock()
+	now, incarnation := s.ReadClock()
 	if beat.Outages > 0 {
 		incarnation = fmt.Sprintf("%s+%d", incarnation, beat.Outages)
 	}
-	return conditions{
-		policy:      s.readPolicy(),
-		time:        now,
-		waitStart:   s.findWaitStart(),
-		incarnation: incarnation,
-		pause:       pause,
+	return Situation{
+		policy:      s.ReadPolicy(),
+		Time:        now,
+		WaitStart:   s.FindWaitStart(),
+		Incarnation: incarnation,
+		Pause:       pause,
 	}, nil
 }
 
-// confirmConditions returns the current conditions for a change of an account. The change takes
+// confirmSituation returns the current situation for a change of an account. The change takes
 // effect only if the pause and the settings are still the same then. So no step acts on former
 // conditions once PauseErasure or a change of settings has returned.
-func (s *Settings) confirmConditions(ctx context.Context, c *commit.AccountChange) (conditions, error) {
+func (s *Settings) confirmSituation(ctx context.Context, c *commit.AccountChange) (Situation, error) {
 	err := c.DependOn(lookup.RecordErasurePaused, lookup.RecordSettings)
 	if err != nil {
-		return conditions{}, err
+		return Situation{}, err
 	}
 	if s.SyncPolicy != nil {
 		err := s.SyncPolicy(ctx)
 		if err != nil {
-			return conditions{}, err
+			return Situation{}, err
 		}
 	}
-	return s.readConditions()
+	return s.ReadSituation()
 }
 
 // explainKeeping returns why a closed account is not erased automatically, or "" if it is.
@@ -90,52 +90,52 @@ func (p Policy) findErasure(t lookup.Terms, suspended bool, announced time.Time)
 	}
 	begin := announced
 	if t.Closure.By == byNonPayment && !t.PaidUntil.IsZero() {
-		begin = findLatest(begin, findPaidEnd(t).Add(p.Schedule.CloseAfter))
+		begin = FindLatest(begin, findPaidEnd(t).Add(p.Schedule.CloseAfter))
 	}
-	return findLatest(begin.Add(p.UndoClose), t.Closure.Promised)
+	return FindLatest(begin.Add(p.UndoClose), t.Closure.Promised)
 }
 
 // isAnnounced reports whether the last announcement of a closed account's erasure still holds. A
 // restore, recovery or outage voids it, because it may have lost a payment or a reopening. So does
 // any change of the settings or of the account that gives another time.
-func (now conditions) isAnnounced(t lookup.Terms, suspended bool) bool {
+func (now Situation) isAnnounced(t lookup.Terms, suspended bool) bool {
 	c := t.Closure
-	if c.Announced.IsZero() || c.Incarnation != now.incarnation {
+	if c.Announced.IsZero() || c.Incarnation != now.Incarnation {
 		return false
 	}
 	return now.policy.findErasure(t, suspended, c.Announced).Equal(c.Erasure)
 }
 
-// needsAnnouncement reports whether a closed account's erasure is to be announced now. During a
+// NeedsAnnouncement reports whether a closed account's erasure is to be announced now. During a
 // pause that is done only for a new close.
-func (now conditions) needsAnnouncement(t lookup.Terms, suspended bool) bool {
-	if now.pause != "" {
+func (now Situation) NeedsAnnouncement(t lookup.Terms, suspended bool) bool {
+	if now.Pause != "" {
 		return t.Closure.Announced.IsZero()
 	}
 	return !now.isAnnounced(t, suspended)
 }
 
 // planErasure returns the earliest time of a closed account's erasure, or zero if it is kept.
-func (now conditions) planErasure(t lookup.Terms, suspended bool) time.Time {
+func (now Situation) planErasure(t lookup.Terms, suspended bool) time.Time {
 	if now.isAnnounced(t, suspended) {
 		return t.Closure.Erasure
 	}
-	return now.policy.findErasure(t, suspended, now.waitStart)
+	return now.policy.findErasure(t, suspended, now.WaitStart)
 }
 
 // mayErase reports whether an account is to be erased now.
-func (now conditions) mayErase(t lookup.Terms, suspended bool) bool {
-	if now.pause != "" || t.Closure.By == "" || !now.isAnnounced(t, suspended) {
+func (now Situation) mayErase(t lookup.Terms, suspended bool) bool {
+	if now.Pause != "" || t.Closure.By == "" || !now.isAnnounced(t, suspended) {
 		return false
 	}
-	return !t.Closure.Erasure.IsZero() && !now.time.Before(t.Closure.Erasure)
+	return !t.Closure.Erasure.IsZero() && !now.Time.Before(t.Closure.Erasure)
 }
 
-// heartbeat shows when the cluster last worked. The JSON names are frozen.
-type heartbeat struct {
+// Heartbeat shows when the cluster last worked. The JSON names are frozen.
+type Heartbeat struct {
 	At      time.Time `json:"at"`
 	Outages int       `json:"outages,omitempty"`
 }
 
-// recordHeartbeat names the cluster's record that holds the heartbeat.
-const recordHeartbeat = "sweep/heartbeat"
+// RecordHeartbeat names the cluster's record that holds the heartbeat.
+const RecordHeartbeat = "sweep/heartbeat"

@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 // This file notices outages of the whole cluster. Nobody can record a payment or undo a close
 // during one, so every announced wait begins again afterwards (H25).
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -27,7 +28,7 @@ type knownHeartbeat struct {
 
 // measureHeartbeatAge returns how long ago a heartbeat was written. It uses the monotonic clock if
 // it can, so that a jump of the wall clock is not taken for an outage (H21).
-func (s *Sweeper) measureHeartbeatAge(h heartbeat, now time.Time) time.Duration {
+func (s *Sweeper) measureHeartbeatAge(h provision.Heartbeat, now time.Time) time.Duration {
 	known := s.heartbeat.Load()
 	if known != nil && known.at.Equal(h.At) {
 		return time.Since(known.written)
@@ -57,8 +58,8 @@ func (s *Sweeper) keepHeartbeat(ctx context.Context, leads func() bool) {
 // renewHeartbeat records that the cluster works, and counts an outage if the last such record is
 // too old.
 func (s *Sweeper) renewHeartbeat(ctx context.Context) error {
-	now := s.Settings.findWaitStart()
-	last, err := lookup.ReadRecord[heartbeat](s.Lookup, recordHeartbeat)
+	now := s.Settings.FindWaitStart()
+	last, err := lookup.ReadRecord[provision.Heartbeat](s.Lookup, provision.RecordHeartbeat)
 	if err != nil {
 		return err
 	}
@@ -68,7 +69,7 @@ func (s *Sweeper) renewHeartbeat(ctx context.Context) error {
 		return nil
 	}
 	wasOutage := false
-	err = commit.ChangeRecord(ctx, s.Commit, recordHeartbeat, func(h *heartbeat) error {
+	err = commit.ChangeRecord(ctx, s.Commit, provision.RecordHeartbeat, func(h *provision.Heartbeat) error {
 		wasOutage = !h.At.IsZero() && s.measureHeartbeatAge(*h, now) > outageAfter
 		if wasOutage {
 			h.Outages++

@@ -1,4 +1,4 @@
-package provision
+package export
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -26,8 +27,8 @@ func (c stalledClient) Write(p []byte) (int, error) {
 
 func TestStalledDownloadsLeaveRoom(t *testing.T) {
 	st := storetest.New(t)
-	s := New(Config{Lookup: st.Lookup, Commit: st.Commit, Fair: fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler))})
-	s.Exporter.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
+	s := New(provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit}), fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler)))
+	s.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
 	release := make(chan struct{})
 	var started, ended sync.WaitGroup
 	for i := range 40 {
@@ -36,7 +37,7 @@ func TestStalledDownloadsLeaveRoom(t *testing.T) {
 		client := stalledClient{sync.OnceFunc(started.Done), release}
 		ended.Go(func() {
 			defer client.arrived()
-			if err := s.Exporter.WriteArchive(t.Context(), a, client); err != nil {
+			if err := s.WriteArchive(t.Context(), a, client); err != nil {
 				t.Errorf("download %d: %v", i, err)
 			}
 		})

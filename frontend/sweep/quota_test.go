@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 import (
 	"context"
@@ -23,21 +23,21 @@ import (
 func (s *shop) storeMail(folder string, size int) {
 	s.Helper()
 	m, err := ingest.Message([]byte("Subject: " + rand.Text() + "\r\n\r\n" + strings.Repeat("x", size) + "\r\n"))
-	s.is(err, nil)
-	s.is(s.Commit.Deliver(s.ctx, commit.NewOp(), &m, []commit.Recipient{{Account: s.anna, Mailbox: folder}})[0], nil)
+	s.Is(err, nil)
+	s.Is(s.Commit.Deliver(s.ctx, commit.NewOp(), &m, []commit.Recipient{{Account: s.Anna, Mailbox: folder}})[0], nil)
 }
 
 func (s *shop) readFolder(name string) mailstore.Mailbox {
 	s.Helper()
-	box, err := s.store.Open(s.anna).Mailbox(name)
-	s.is(err, nil)
+	box, err := s.Store.Open(s.Anna).Mailbox(name)
+	s.Is(err, nil)
 	return box
 }
 
 func (s *shop) emptyFolder(name string) {
 	s.Helper()
 	box := s.readFolder(name)
-	s.is(s.Commit.Remove(s.ctx, s.store.Open(s.anna), box.ID, []mailstore.Range{{First: 1, Last: box.UIDNext}}), nil)
+	s.Is(s.Commit.Remove(s.ctx, s.Store.Open(s.Anna), box.ID, []mailstore.Range{{First: 1, Last: box.UIDNext}}), nil)
 }
 
 // doChores does the chores that find returns, three times over.
@@ -45,14 +45,14 @@ func (s *shop) doChores(find func() ([]chore, error)) {
 	s.Helper()
 	for range 3 {
 		chores, err := find()
-		s.is(err, nil)
-		s.is(runChores(s.ctx, chores), nil)
+		s.Is(err, nil)
+		s.Is(runChores(s.ctx, chores), nil)
 	}
 }
 
 func (s *shop) watchQuotas() {
 	s.Helper()
-	s.doChores((&quotaWatch{Sweeper: s.Sweeper}).findChores)
+	s.doChores((&quotaWatch{Sweeper: s.sweeper}).findChores)
 }
 
 // recordRelayed gives Anna a forward, and returns the notices that go there.
@@ -71,7 +71,7 @@ func (s *shop) recordRelayed() *[]string {
 // newQuotaShop gives Anna a quota of 1,000,000 bytes.
 func newQuotaShop(t *testing.T) *shop {
 	s := newShop(t)
-	s.is(s.Commit.SetQuota(s.ctx, s.anna, 1_000_000, 0), nil)
+	s.Is(s.Commit.SetQuota(s.ctx, s.Anna, 1_000_000, 0), nil)
 	return s
 }
 
@@ -145,8 +145,8 @@ func TestQuotaNoticeWhenFullLongAfterDeferral(t *testing.T) {
 	s := newQuotaShop(t)
 	s.storeMail("Archive", 910_000)
 	for range 3 {
-		s.Sweeper.NoteOverQuota(s.anna)
-		s.doChores(s.Sweeper.findDeferredAccounts)
+		s.sweeper.NoteOverQuota(s.Anna)
+		s.doChores(s.sweeper.findDeferredAccounts)
 		s.pass(2 * day)
 	}
 	s.expectNotices(1)
@@ -159,7 +159,7 @@ func TestQuotaNoticeAfterLowerQuota(t *testing.T) {
 	s := newQuotaShop(t)
 	s.storeMail("Archive", 100)
 	s.storeMail("Archive", 100)
-	s.is(s.Commit.SetQuota(s.ctx, s.anna, 0, 2), nil)
+	s.Is(s.Commit.SetQuota(s.ctx, s.Anna, 0, 2), nil)
 	s.watchQuotas()
 	s.expectNotices(1)
 }
@@ -171,8 +171,8 @@ func TestQuotaNoticeAfterDeferral(t *testing.T) {
 	for notices, size := range []int{500_000, 420_000} {
 		s.storeMail("Archive", size)
 		for range 3 {
-			s.Sweeper.NoteOverQuota(s.anna)
-			s.doChores(s.Sweeper.findDeferredAccounts)
+			s.sweeper.NoteOverQuota(s.Anna)
+			s.doChores(s.sweeper.findDeferredAccounts)
 			s.watchQuotas()
 		}
 		s.expectNotices(uint32(notices + 1))
@@ -185,15 +185,15 @@ func TestQuotaNoticeAfterDeferral(t *testing.T) {
 func TestQuotaNoticeComesOnce(t *testing.T) {
 	s := newQuotaShop(t)
 	s.storeMail("Archive", 1_000_000)
-	s.failOnce(1) // the mail is stored, but the record is not
-	s.is(s.Sweeper.announceQuota(s.ctx, s.anna, false), cluster.ErrUnavailable)
+	s.FailOnce(1) // the mail is stored, but the record is not
+	s.Is(s.sweeper.announceQuota(s.ctx, s.Anna, false), cluster.ErrUnavailable)
 	errs := make([]error, 6)
 	var nodes sync.WaitGroup
 	for i := range errs {
-		nodes.Go(func() { errs[i] = s.Sweeper.announceQuota(s.ctx, s.anna, i%2 == 0) })
+		nodes.Go(func() { errs[i] = s.sweeper.announceQuota(s.ctx, s.Anna, i%2 == 0) })
 	}
 	nodes.Wait()
-	s.is(errors.Join(errs...), nil)
+	s.Is(errors.Join(errs...), nil)
 	s.expectNotices(1)
 }
 
@@ -213,10 +213,10 @@ func TestQuotaNoticesAreBounded(t *testing.T) {
 
 func TestQuotaNoticeIgnoresShortPeak(t *testing.T) {
 	s := newQuotaShop(t)
-	watch := &quotaWatch{Sweeper: s.Sweeper}
+	watch := &quotaWatch{Sweeper: s.sweeper}
 	s.storeMail("Trash", 1_000_000)
 	chores, err := watch.findChores()
-	s.is(errors.Join(err, runChores(s.ctx, chores)), nil)
+	s.Is(errors.Join(err, runChores(s.ctx, chores)), nil)
 	s.emptyFolder("Trash")
 	s.doChores(watch.findChores)
 	s.expectNotices(0)
@@ -236,7 +236,7 @@ func TestQuotaNoticeNeedsNoQueue(t *testing.T) {
 // A notice would take a UID that the import needs.
 func TestQuotaNoticeWaitsForImport(t *testing.T) {
 	s := newQuotaShop(t)
-	s.is(s.Commit.BeginImport(s.ctx, s.store.Open(s.anna), "old server", false), nil)
+	s.Is(s.Commit.BeginImport(s.ctx, s.Store.Open(s.Anna), "old server", false), nil)
 	s.storeMail("Archive", 950_000)
 	s.watchQuotas()
 	s.expectNotices(0)

@@ -1,4 +1,4 @@
-package provision
+package sweep
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -16,13 +17,13 @@ import (
 // closeUnpaid closes Anna's account for non-payment, and lets the sweep announce that.
 func (s *shop) closeUnpaid() {
 	s.Helper()
-	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "closed"})
+	s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "closed"})
 	s.pass(0)
 }
 
 func (s *shop) expectErased(want bool) {
 	s.Helper()
-	erased := s.readInfo(s.anna).Status == lookup.Closed
+	erased := s.ReadInfo(s.Anna).Status == lookup.Closed
 	if erased != want {
 		s.Fatalf("the account is erased: %v, want %v", erased, want)
 	}
@@ -32,7 +33,7 @@ func (s *shop) expectErased(want bool) {
 // such line for "".
 func (s *shop) expectSummary(note, warning string) {
 	s.Helper()
-	notes, warnings := s.Closures.describeErasures(s.ctx)
+	notes, warnings := s.NewRules().Closures.SummarizeErasures(s.ctx) // without a cached summary
 	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {
 		got := strings.Join(lines, "\n")
 		if !strings.Contains(got, *want) || (got == "") != (*want == "") {
@@ -47,39 +48,39 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 		obstacle       string
 	}{
 		"pause": {
-			func(s *shop) { s.is(s.Closures.PauseErasure(s.ctx), nil) },
-			func(s *shop) { s.is(s.Closures.ResumeErasure(s.ctx), nil) }, "erasure is paused",
+			func(s *shop) { s.Is(s.Closures.PauseErasure(s.ctx), nil) },
+			func(s *shop) { s.Is(s.Closures.ResumeErasure(s.ctx), nil) }, "erasure is paused",
 		},
 		"closing is off": {
-			func(s *shop) { s.policy.Schedule.CloseAfter = 0 },
-			func(s *shop) { s.policy.Schedule.CloseAfter = 60 * day }, "accounts.close_after is 0s",
+			func(s *shop) { s.Policy.Schedule.CloseAfter = 0 },
+			func(s *shop) { s.Policy.Schedule.CloseAfter = 60 * day }, "accounts.close_after is 0s",
 		},
 		"closing is later": {
-			func(s *shop) { s.policy.Schedule.CloseAfter = 365 * day },
-			func(s *shop) { s.policy.Schedule.CloseAfter = 60 * day }, "",
+			func(s *shop) { s.Policy.Schedule.CloseAfter = 365 * day },
+			func(s *shop) { s.Policy.Schedule.CloseAfter = 60 * day }, "",
 		},
 		"erasure is off": {
-			func(s *shop) { s.policy.UndoClose = 0 },
-			func(s *shop) { s.policy.UndoClose = 7 * day }, "accounts.undo_close is 0s",
+			func(s *shop) { s.Policy.UndoClose = 0 },
+			func(s *shop) { s.Policy.UndoClose = 7 * day }, "accounts.undo_close is 0s",
 		},
 		"erasure is later": {
-			func(s *shop) { s.policy.UndoClose = 365 * day },
-			func(s *shop) { s.policy.UndoClose = 7 * day }, "",
+			func(s *shop) { s.Policy.UndoClose = 365 * day },
+			func(s *shop) { s.Policy.UndoClose = 7 * day }, "",
 		},
 		"suspension": {
 			func(s *shop) {
-				s.is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil)
-				s.is(dropValue(s.Closures.CloseAccount(s.ctx, anna, false)), nil) // a billing system's call
+				s.Is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil)
+				s.Is(dropValue(s.Closures.CloseAccount(s.ctx, anna, false)), nil) // a billing system's call
 			},
-			func(s *shop) { s.close(anna, false) }, "the account is suspended",
+			func(s *shop) { s.CloseAccount(anna, false) }, "the account is suspended",
 		},
 		"payment after the operator's close": {
 			func(s *shop) {
-				s.close(anna, false)
-				s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(365 * day)})
-				s.is(dropValue(s.Closures.CloseAccount(s.ctx, anna, false)), nil)
+				s.CloseAccount(anna, false)
+				s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(365 * day)})
+				s.Is(dropValue(s.Closures.CloseAccount(s.ctx, anna, false)), nil)
 			},
-			func(s *shop) { s.close(anna, false) }, "it was paid for after the close",
+			func(s *shop) { s.CloseAccount(anna, false) }, "it was paid for after the close",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -111,7 +112,7 @@ func TestDecisionOvertakesErasure(t *testing.T) {
 	for name, decide := range map[string]func(*shop) error{
 		"pause": func(s *shop) error { return s.Closures.PauseErasure(s.ctx) },
 		"setting": func(s *shop) error {
-			s.policy.UndoClose = 0
+			s.Policy.UndoClose = 0
 			return commit.ChangeRecord(s.ctx, s.Commit, lookup.RecordSettings, func(version *int) error { *version++; return nil })
 		},
 		"suspension": func(s *shop) error { return s.Accounts.SuspendAccount(s.ctx, anna, true) },
@@ -120,15 +121,15 @@ func TestDecisionOvertakesErasure(t *testing.T) {
 			s := newShop(t)
 			s.closeUnpaid()
 			decided := false
-			s.store.Advance(8 * day)
-			s.store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
+			s.Store.Advance(8 * day)
+			s.Store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
 				if decided {
 					return nil
 				}
 				decided = true
 				return decide(s)
 			})
-			s.is(dropValue(s.Sweeper.Sweep(s.ctx)), nil)
+			s.Is(dropValue(s.sweeper.Sweep(s.ctx)), nil)
 			if !decided {
 				t.Fatal("the sweep proposed nothing")
 			}
@@ -139,11 +140,11 @@ func TestDecisionOvertakesErasure(t *testing.T) {
 
 func TestErasureIsNeverEarlierThanAnnounced(t *testing.T) {
 	s := newShop(t)
-	s.policy.UndoClose = 30 * day
-	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
-	s.policy.UndoClose = day // the user cannot read a mail that comes after the close
+	s.Policy.UndoClose = 30 * day
+	s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.Policy.UndoClose = day // the user cannot read a mail that comes after the close
 	s.pass(30 * day)
-	s.expect(s.anna, lookup.StepClosed, 2)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 2)
 	s.pass(30*day - time.Hour)
 	s.expectErased(false)
 	s.pass(time.Hour)
@@ -152,7 +153,7 @@ func TestErasureIsNeverEarlierThanAnnounced(t *testing.T) {
 
 func TestPaidTimeIsNotErased(t *testing.T) {
 	s := newShop(t)
-	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(100 * day), Step: "closed"})
+	s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(100 * day), Step: "closed"})
 	s.pass(0)
 	s.pass(100 * day)
 	s.expectErased(false)
@@ -160,13 +161,13 @@ func TestPaidTimeIsNotErased(t *testing.T) {
 
 func TestEveryCloseIsAnnounced(t *testing.T) {
 	for name, end := range map[string]func(*shop){
-		"non-payment": func(s *shop) { s.setTerms(anna, TermsChange{Step: "closed"}) },
-		"operator":    func(s *shop) { s.close(anna, false) },
-		"user":        func(s *shop) { s.is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.anna)), nil) },
+		"non-payment": func(s *shop) { s.SetTerms(anna, provision.TermsChange{Step: "closed"}) },
+		"operator":    func(s *shop) { s.CloseAccount(anna, false) },
+		"user":        func(s *shop) { s.Is(dropValue(s.Closures.CloseOwnAccount(s.ctx, s.Anna)), nil) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t)
-			s.policy.Contact = "admin@far.example"
+			s.Policy.Contact = "admin@far.example"
 			var relayed string
 			refusal := errors.New("the queue is full")
 			s.Notifier.Alert = func(_ context.Context, _ cluster.OpID, contact, _, text string) error {
@@ -175,15 +176,15 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 			}
 			end(s)
 			for range 2 {
-				s.store.Advance(8 * day)
-				s.is(dropValue(s.Sweeper.Sweep(s.ctx)), refusal)
+				s.Store.Advance(8 * day)
+				s.Is(dropValue(s.sweeper.Sweep(s.ctx)), refusal)
 			}
 			s.expectErased(false)
 			s.expectSummary("wait for their erasure: 1", "is overdue")
 
 			refusal = nil
 			s.pass(0)
-			s.expect(s.anna, lookup.StepClosed, 1)
+			s.ExpectStep(s.Anna, lookup.StepClosed, 1)
 			for _, want := range []string{"admin@far.example ", anna + ", closed by " + name, "altmail erasure pause"} {
 				if !strings.Contains(relayed, want) {
 					t.Errorf("no %q in:\n%s", want, relayed)
@@ -192,7 +193,7 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 			s.expectSummary("wait for their erasure: 1", "")
 			_, err := s.Lookup.Login(s.ctx, anna)
 			closed, ok := errors.AsType[*mailstore.ClosedError](err)
-			if !ok || closed.Erasure.Sub(s.store.Now()).Round(time.Hour) != 7*day {
+			if !ok || closed.Erasure.Sub(s.Store.Now()).Round(time.Hour) != 7*day {
 				t.Errorf("a login gets %v", err)
 			}
 			s.pass(7*day - time.Hour)
@@ -206,47 +207,47 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 
 func TestPauseStopsStepsOfNonPayment(t *testing.T) {
 	s := newShop(t)
-	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
-	s.is(s.Closures.PauseErasure(s.ctx), nil)
+	s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.Is(s.Closures.PauseErasure(s.ctx), nil)
 	s.expectSummary("paused by the operator", "")
-	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(0)})
+	s.SetTerms(bo, provision.TermsChange{PaidUntil: s.formatDate(0)})
 	s.pass(100 * day)
-	s.expect(s.anna, lookup.StepDeferred, 1)
-	s.expect(s.bo, lookup.StepNone, 0)
+	s.ExpectStep(s.Anna, lookup.StepDeferred, 1)
+	s.ExpectStep(s.Bo, lookup.StepNone, 0)
 	s.expectSummary("need a payment: 2", "steps that are due (accounts: 2)")
-	s.is(s.Closures.ResumeErasure(s.ctx), nil)
+	s.Is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.pass(0)
-	s.expect(s.anna, lookup.StepClosed, 2)
-	s.expect(s.bo, lookup.StepReminder, 1)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 2)
+	s.ExpectStep(s.Bo, lookup.StepReminder, 1)
 }
 
 // A suspended user cannot read the mails of non-payment.
 func TestSuspensionStopsStepsOfNonPayment(t *testing.T) {
 	s := newShop(t)
-	s.is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil)
-	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.Is(s.Accounts.SuspendAccount(s.ctx, anna, true), nil)
+	s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
 	s.pass(100 * day)
-	s.expect(s.anna, lookup.StepDeferred, 1)
-	s.is(s.Accounts.ResumeAccount(s.ctx, anna, true), nil)
+	s.ExpectStep(s.Anna, lookup.StepDeferred, 1)
+	s.Is(s.Accounts.ResumeAccount(s.ctx, anna, true), nil)
 	s.pass(0)
 	s.pass(30*day - time.Hour)
-	s.expect(s.anna, lookup.StepDeferred, 2)
+	s.ExpectStep(s.Anna, lookup.StepDeferred, 2)
 	s.pass(time.Hour)
-	s.expect(s.anna, lookup.StepClosed, 3)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 3)
 }
 
 func TestRestoreAnnouncesErasureAgain(t *testing.T) {
 	s := newShop(t)
 	s.closeUnpaid()
-	s.incarnation = "restored"
-	s.is(s.Closures.setPause(s.ctx, lookup.PausedByRestore), nil)
+	s.Incarnation = "restored"
+	s.Is(commit.SetRecord(s.ctx, s.Commit, lookup.RecordErasurePaused, lookup.PausedByRestore), nil)
 	s.pass(100 * day)
-	s.expect(s.anna, lookup.StepClosed, 1)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 1)
 	s.expectSummary("wait for their erasure: 1", "paused since a restore")
-	s.is(s.Closures.ResumeErasure(s.ctx), nil)
+	s.Is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.pass(0)
 	s.pass(7*day - time.Hour)
-	s.expect(s.anna, lookup.StepClosed, 2)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 2)
 	s.pass(time.Hour)
 	s.expectErased(true)
 }
@@ -254,19 +255,19 @@ func TestRestoreAnnouncesErasureAgain(t *testing.T) {
 // Notices to the operator and to forwarding targets go through the default postmaster's account.
 func TestErasureNeedsPostmaster(t *testing.T) {
 	for advice, restrict := range map[string]func(*shop){
-		"altmail domain postmaster": func(s *shop) { s.close("postmaster@example.org", true) },
-		"altmail account resume":    func(s *shop) { s.is(s.Accounts.SuspendAccount(s.ctx, "postmaster@example.org", true), nil) },
+		"altmail domain postmaster": func(s *shop) { s.CloseAccount("postmaster@example.org", true) },
+		"altmail account resume":    func(s *shop) { s.Is(s.Accounts.SuspendAccount(s.ctx, "postmaster@example.org", true), nil) },
 		"altmail account sending": func(s *shop) {
-			s.is(s.Commit.SetSending(s.ctx, s.root, nil, new(true)), nil)
+			s.Is(s.Commit.SetSending(s.ctx, s.Root, nil, new(true)), nil)
 		},
 	} {
 		t.Run(advice, func(t *testing.T) {
 			s := newShop(t)
 			restrict(s)
-			s.close(anna, false)
+			s.CloseAccount(anna, false)
 			for range 2 {
-				s.store.Advance(8 * day)
-				_, err := s.Sweeper.Sweep(s.ctx)
+				s.Store.Advance(8 * day)
+				_, err := s.sweeper.Sweep(s.ctx)
 				if err == nil {
 					t.Error("the sweep reports no failure")
 				}
@@ -281,11 +282,11 @@ func TestErasureNeedsPostmaster(t *testing.T) {
 // reason holds up no other account.
 func TestSweepPassesDeferredAccount(t *testing.T) {
 	s := newShop(t)
-	s.setTerms(bo, TermsChange{PaidUntil: "2001-01-01"})
-	s.close(anna, false)
-	s.store.Solo(s.store.Open(s.bo).Group()).Before(func(cluster.Proposal) error { return commit.ErrDeferred })
-	s.is(dropValue(s.Sweeper.Sweep(s.ctx)), commit.ErrDeferred)
-	s.expect(s.anna, lookup.StepClosed, 1)
+	s.SetTerms(bo, provision.TermsChange{PaidUntil: "2001-01-01"})
+	s.CloseAccount(anna, false)
+	s.Store.Solo(s.Store.Open(s.Bo).Group()).Before(func(cluster.Proposal) error { return commit.ErrDeferred })
+	s.Is(dropValue(s.sweeper.Sweep(s.ctx)), commit.ErrDeferred)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 1)
 }
 
 // fullQueue is a queue that refuses mail until it has room. Like a mail group, it gives an
@@ -313,8 +314,8 @@ func (q *fullQueue) queueMail(op cluster.OpID) error {
 // The operator, and a user who forwards all mail, see only the notice that passes the queue.
 func TestErasureWaitsForQueuedNotice(t *testing.T) {
 	for name, prepare := range map[string]func(*shop){
-		"forward": func(s *shop) { s.is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil) },
-		"contact": func(s *shop) { s.policy.Contact = "operator@far.example" },
+		"forward": func(s *shop) { s.Is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil) },
+		"contact": func(s *shop) { s.Policy.Contact = "operator@far.example" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop(t)
@@ -324,10 +325,10 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 				return q.queueMail(op)
 			}
 			s.Notifier.Alert = func(_ context.Context, op cluster.OpID, _, _, _ string) error { return q.queueMail(op) }
-			s.close(anna, false)
+			s.CloseAccount(anna, false)
 			for range 2 {
-				s.is(dropValue(s.Sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
-				s.store.Advance(8 * day)
+				s.Is(dropValue(s.sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
+				s.Store.Advance(8 * day)
 			}
 			q.hasRoom = true
 			s.pass(0)
@@ -342,15 +343,15 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 // The operator's mail said that the account is kept, and the user's mail failed.
 func TestOperatorHearsOfLaterErasure(t *testing.T) {
 	s := newShop(t)
-	s.is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
+	s.Is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
 	s.Notifier.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
 		return mailstore.ErrOverQuota
 	}
-	s.policy.UndoClose = 0
-	s.close(anna, false)
-	s.is(dropValue(s.Sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
-	s.Notifier.Relay, s.policy.UndoClose = nil, 7*day
+	s.Policy.UndoClose = 0
+	s.CloseAccount(anna, false)
+	s.Is(dropValue(s.sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
+	s.Notifier.Relay, s.Policy.UndoClose = nil, 7*day
 	s.pass(0)
-	s.expect(s.root, lookup.StepNone, 2)
-	s.expect(s.anna, lookup.StepClosed, 2)
+	s.ExpectStep(s.Root, lookup.StepNone, 2)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 2)
 }
