@@ -22,11 +22,11 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provision/provisiontest"
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore/audit"
@@ -98,18 +98,24 @@ func socket(t *testing.T, s *storetest.Stack) adminpbconnect.AdminClient {
 	return socketWith(t, s, &connected{})
 }
 
+const pageURL = "https://example.org/account/"
+
 func newServer(s *storetest.Stack, c *connected) *Server {
 	self := cluster.NodeID{1}
 	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
 	log := s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring})
-	rules := provision.New(provision.Config{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: slog.New(slog.DiscardHandler)})
-	rules.Settings.FindPage = func() (string, error) { return "https://example.org/account/", nil }
+	cfg := provisiontest.NewConfig(s)
+	cfg.Audit = log
+	cfg.Clients = clients
+	cfg.Policy = func() provision.Policy { return provision.Policy{Page: pageURL} }
+	rules := provision.New(cfg)
+	logins := access.New(rules, nil, s.Now)
 	return New(Config{
 		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit, Now: s.Now},
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
 		Clients: clients, Provision: rules, Billing: billing.New(rules, s.Now),
-		Access: access.New(rules, nil, s.Now), Exporter: export.New(rules, nil),
+		Access: logins, Exporter: export.New(rules, logins, nil),
 	})
 }
 

@@ -21,7 +21,7 @@ func newPrivateRemote(t *testing.T) (*remote, string) {
 	r := newRemote(t)
 	p, ctx := r.srv.c.Provision, t.Context()
 	p.Settings.Policy = func() provision.Policy {
-		return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour}
+		return provision.Policy{Page: pageURL, Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour}
 	}
 	anna := r.AddAccount("anna@example.org", "secret")
 	r.AddAccount("bo@example.org", "secret")

@@ -157,7 +157,7 @@ func TestTokenKeepsUndeleteTimeOfHiddenMail(t *testing.T) {
 	r.check(r.srv.c.Provision.Plans.SetPlan(t.Context(), "basic", func(*lookup.Plan) {}))
 	wantTime := func(when string, want time.Duration) {
 		t.Helper()
-		r.check(sweep.New(r.srv.c.Provision).Sweep(t.Context()))
+		r.check(sweep.New(r.srv.c.Provision, r.srv.c.Billing).Sweep(t.Context()))
 		if hidden, err := a.ReadUndelete(); err != nil || hidden.Keep != want {
 			t.Fatalf("%s, the undelete time is %v, %v; want %v", when, hidden.Keep, err, want)
 		}

@@ -33,7 +33,7 @@ func newRemote(t *testing.T) *remote {
 	s := storetest.New(t)
 	r := &remote{T: t, Stack: s, srv: newServer(s, &connected{})}
 	r.srv.c.Provision.Settings.Policy = func() provision.Policy {
-		return provision.Policy{DefaultQuota: 77, UndoClose: time.Hour, Reservation: time.Hour}
+		return provision.Policy{Page: pageURL, DefaultQuota: 77, UndoClose: time.Hour, Reservation: time.Hour}
 	}
 	r.srv.c.Provision.Domains.Provider = func() domain.Provider { return domain.Provider{Domain: "example.org"} }
 	r.handler = r.srv.Remote()
@@ -253,7 +253,7 @@ func TestCloseWithoutUndoTimeKeeps(t *testing.T) {
 	r.want("ok", secret, "CloseAccount", anna)
 	for range 3 {
 		r.Advance(1000 * time.Hour)
-		_, err := sweep.New(r.srv.c.Provision).Sweep(t.Context())
+		_, err := sweep.New(r.srv.c.Provision, r.srv.c.Billing).Sweep(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

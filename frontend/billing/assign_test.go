@@ -1,4 +1,4 @@
-package billing
+package billing_test
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -36,7 +37,7 @@ func TestCopyOfAssignedPrepayment(t *testing.T) {
 
 	s.post(payments...)
 	s.wantStatusOf(named, lookup.Reopenable)
-	s.wantAccount(chosen.id, "large", findDay(now).AddDate(2, 0, -1), false)
+	s.wantAccount(chosen.id, "large", billing.FindDay(now).AddDate(2, 0, -1), false)
 	s.wantStatus("", "")
 }
 
@@ -66,7 +67,7 @@ func TestSubscriptionHasOneAccount(t *testing.T) {
 	s.post(named.renew(now, "small"))
 	s.check(s.AssignItem(s.ctx, s.findItem("in_"), chosen.address))
 	s.post(named.checkOut(now))
-	if ids := must(ListSubscriptions(s.store.Open(named.id))); len(ids) > 0 {
+	if ids := must(billing.ListSubscriptions(s.store.Open(named.id))); len(ids) > 0 {
 		t.Fatalf("the second account has %v too", ids)
 	}
 	s.wantStatus("", "cs_")
@@ -94,26 +95,6 @@ func TestInvoiceWithUnknownPeriod(t *testing.T) {
 		{"amount":100,"price":"price_large","period":{"end":%[1]d}},
 		{"amount":900,"price":"price_new","period":{"end":%[2]d}}]}}}}`, end.Unix(), end.Add(30*day).Unix(), b.Subscription))
 	s.wantStatus("", "in_mixed")
-}
-
-func TestPrepaidPeriodEndsInItsMonth(t *testing.T) {
-	for _, c := range []struct {
-		start  string
-		months int
-		want   string
-	}{
-		{"2027-01-01", 1, "2027-01-31"},
-		{"2027-01-28", 1, "2027-02-27"},
-		{"2027-01-29", 1, "2027-02-28"},
-		{"2027-01-31", 1, "2027-02-28"},
-		{"2027-08-31", 6, "2028-02-29"},
-		{"2028-02-29", 12, "2029-02-28"},
-	} {
-		p := payment{Start: must(time.Parse(time.DateOnly, c.start)), Months: c.months}
-		if got := formatDay(p.extendDate(time.Time{})); got != c.want {
-			t.Errorf("%d months from %s end on %s, want %s", c.months, c.start, got, c.want)
-		}
-	}
 }
 
 // The mail needs only one id that the dashboard finds.

@@ -151,8 +151,8 @@ func (s *Service) retrySubscription(ctx context.Context, subscription string) er
 	return s.advanceItems(ctx, slices.DeleteFunc(items, func(i Item) bool { return i.Event.Subscription != subscription }))
 }
 
-// SweepItems tries all items again, and removes those that have expired. It is for
-// provision.Sweeper.SweepPayments, whose caller has brought the directory up to date.
+// SweepItems tries all items again, and removes those that have expired. Each sweep of the accounts
+// begins with it. The caller has brought the directory up to date.
 func (s *Service) SweepItems(ctx context.Context) error {
 	items, err := s.listItems()
 	if err != nil {

@@ -1,9 +1,7 @@
-package billing
+package billing_test
 
 import (
 	"bytes"
-	"encoding/json"
-	"fmt"
 	"iter"
 	"log/slog"
 	"net/http"
@@ -13,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/billing/stripe"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/provision"
@@ -99,7 +98,7 @@ func TestEveryOrderGivesTheSameAccount(t *testing.T) {
 				if again := s.readTerms(b.id); again != terms {
 					t.Fatalf("order %v: a repetition changes the terms from %+v to %+v", order, terms, again)
 				}
-				if items := must(s.listItems()); len(items) > 0 {
+				if items := must(billing.ListItems(s.Service)); len(items) > 0 {
 					t.Fatalf("order %v leaves %+v", order, items)
 				}
 			}
@@ -153,7 +152,7 @@ func TestRefusedWebhooks(t *testing.T) {
 	s := newShop(t)
 	b := s.signUp()
 	event := b.prepay(s.Now(), "small", "cs_1")
-	large := slices.Concat(event, bytes.Repeat([]byte(" "), maxBody))
+	large := slices.Concat(event, bytes.Repeat([]byte(" "), billing.MaxBody))
 	before := s.store.Directory().LastChange()
 	for name, c := range map[string]struct{ got, want int }{
 		"no signature":   {s.send(event, ""), 400},
@@ -227,7 +226,7 @@ func TestLateCopyOfRefundedPayment(t *testing.T) {
 	}
 	// The next payment counts from the operator's date, and does not revive the refunded one.
 	s.post(prepaid.prepay(now, "small", "cs_3"))
-	s.wantAccount(prepaid.id, "small", findDay(now).AddDate(1, 0, 0).AddDate(1, 0, -1), false)
+	s.wantAccount(prepaid.id, "small", billing.FindDay(now).AddDate(1, 0, 0).AddDate(1, 0, -1), false)
 
 	s.post(subscriber.DisputeCharge("pi_3", now))
 	s.wantMail(s.root, 3, "a dispute", "dp_", "pi_3")
@@ -238,7 +237,7 @@ func TestRefundWithoutPostmaster(t *testing.T) {
 	s := newShop(t)
 	s.check(s.Commit.SetPostmaster(s.ctx, 0))
 	s.post(stripetest.Customer{}.RefundCharge("pi_1", s.Now()))
-	s.pass(2 * keepItems)
+	s.pass(2 * billing.KeepItems)
 	s.wantStatus("", "evt_")
 	s.check(s.Commit.SetPostmaster(s.ctx, s.root))
 	s.pass(0)
@@ -255,7 +254,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 
 	s.post(stranger.renew(now, "large"))
 	s.wantStatus("in_", "")
-	s.pass(patience + time.Second)
+	s.pass(billing.Patience + time.Second)
 	s.wantStatus("", "in_")
 	s.post(
 		stranger.UpdateSubscription(now, "active", false),
@@ -269,7 +268,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 	s.pass(400 * day)
 	s.wantStatus("", ": 8 (")
 	var reasons []string
-	for _, item := range must(s.listItems()) {
+	for _, item := range must(billing.ListItems(s.Service)) {
 		reasons = append(reasons, item.Reason)
 	}
 	for _, want := range []string{"no account", "price_new", "plink_new", "invoice.paid", "erased", "thin event"} {
@@ -286,7 +285,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 	}))
 	s.pass(0)
 	s.wantAccount(newPrice.id, "large", now.Add(30*day), true)
-	s.wantAccount(newLink.id, "large", findDay(now).AddDate(1, 0, -1), false)
+	s.wantAccount(newLink.id, "large", billing.FindDay(now).AddDate(1, 0, -1), false)
 
 	// The operator gives the stranger's subscription to an account, and its next invoice follows.
 	invoice := must(s.ReadStatus(s.ctx)).Items[0].ID()
@@ -300,10 +299,10 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 		s.check(s.DismissItem(s.ctx, item.ID()))
 	}
 	s.post(newLink.prepay(now, "small", "cs_forged")) // a dismissed payment is never applied
-	s.wantAccount(newLink.id, "large", findDay(now).AddDate(1, 0, -1), false)
+	s.wantAccount(newLink.id, "large", billing.FindDay(now).AddDate(1, 0, -1), false)
 	s.wantStatus("", "")
-	s.pass(keepItems + time.Second)
-	if items := must(s.listItems()); len(items) > 0 {
+	s.pass(billing.KeepItems + time.Second)
+	if items := must(billing.ListItems(s.Service)); len(items) > 0 {
 		t.Fatalf("%+v are left", items)
 	}
 }
@@ -312,9 +311,9 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 func TestFullListRefusesPayments(t *testing.T) {
 	s := newShop(t)
 	stranger := buyer{}
-	filler := Item{State: Review, Event: stripe.Event{Kind: stripe.Unreadable, ID: "evt_1"}}
+	filler := billing.Item{State: billing.Review, Event: stripe.Event{Kind: stripe.Unreadable, ID: "evt_1"}}
 	filler.Reason = strings.Repeat("x", 250<<10-200)
-	s.check(commit.SetRecord(s.ctx, s.Commit, nameItemRecord("cs_1"), []Item{filler}))
+	s.check(commit.SetRecord(s.ctx, s.Commit, billing.NameItemRecord("cs_1"), []billing.Item{filler}))
 	if status := s.sendSigned(stranger.prepay(s.Now(), "small", "cs_1")); status != http.StatusServiceUnavailable {
 		t.Fatalf("status %d", status)
 	}
@@ -332,7 +331,7 @@ func TestPaymentsThatNeedReview(t *testing.T) {
 		t.Fatalf("the account is %v", info.Status)
 	}
 	s.wantStatus("", "in_")
-	s.check(s.DismissItem(s.ctx, must(s.listItems())[0].ID()))
+	s.check(s.DismissItem(s.ctx, must(billing.ListItems(s.Service))[0].ID()))
 	s.post(invoice)
 	s.wantStatus("", "")
 
@@ -348,17 +347,17 @@ func TestLedgerIsBounded(t *testing.T) {
 	now := s.Now()
 	first := b.prepay(now, "small", "cs_first")
 	s.post(first)
-	for i := range maxSubscriptions + 2 {
+	for i := range billing.MaxSubscriptions + 2 {
 		next := buyer{Customer: stripetest.NewSubscriber(b.Reference)}
 		at := now.Add(time.Duration(i+1) * time.Hour)
 		s.post(next.checkOut(at), next.renew(at, "small"), next.DeleteSubscription(at))
 	}
-	l, _, err := lookup.ReadAccountRecord[ledger](s.store.Open(b.id), recordLedger)
-	if err != nil || len(l.Payments) != maxPayments || len(l.Subscriptions) != maxSubscriptions {
+	l, _, err := lookup.ReadAccountRecord[billing.Ledger](s.store.Open(b.id), billing.RecordLedger)
+	if err != nil || len(l.Payments) != billing.MaxPayments || len(l.Subscriptions) != billing.MaxSubscriptions {
 		t.Fatalf("%d payments and %d subscriptions, error %v", len(l.Payments), len(l.Subscriptions), err)
 	}
 	s.post(first)
-	s.wantAccount(b.id, "small", findDay(now).AddDate(1, 0, -1), false)
+	s.wantAccount(b.id, "small", billing.FindDay(now).AddDate(1, 0, -1), false)
 	s.wantStatus("", "cs_first")
 }
 
@@ -367,11 +366,11 @@ func TestImportCustomer(t *testing.T) {
 	now := s.Now()
 	anna := buyer{stripetest.NewSubscriber(""), s.store.AddAccount("anna@example.org", "secret"), "anna@example.org"}
 	bo := buyer{stripetest.NewSubscriber(""), s.store.AddAccount("bo@example.org", "secret"), "bo@example.org"}
-	row := Customer{Address: anna.address, Plan: "small", PaidUntil: formatDay(now), Customer: anna.ID, Subscription: anna.Subscription}
-	for _, edit := range []func(*Customer){
-		func(c *Customer) { c.Plan = "other" },
-		func(c *Customer) { c.PaidUntil = "" },
-		func(c *Customer) { c.Subscription = anna.ID },
+	row := billing.Customer{Address: anna.address, Plan: "small", PaidUntil: formatDay(now), Customer: anna.ID, Subscription: anna.Subscription}
+	for _, edit := range []func(*billing.Customer){
+		func(c *billing.Customer) { c.Plan = "other" },
+		func(c *billing.Customer) { c.PaidUntil = "" },
+		func(c *billing.Customer) { c.Subscription = anna.ID },
 	} {
 		bad := row
 		edit(&bad)
@@ -398,41 +397,4 @@ func TestImportCustomer(t *testing.T) {
 	bo.Subscription = "sub_other"
 	s.post(bo.renew(now.Add(day), "large"))
 	s.wantAccount(bo.id, "small", now.Add(30*day), true)
-}
-
-func TestStoredFormats(t *testing.T) {
-	at := time.Unix(1798761600, 0).UTC()
-	const date = `"2027-01-01T00:00:00Z"`
-	for want, value := range map[string]any{
-		`{"secrets":["s"],"theft":1}`: endpoint{[]string{"s"}, 1},
-		`{"subscriptions":["sub"],"customers":["cus"],"payment_intents":["pi"]}`: ledgerIDs{
-			[]string{"sub"}, []string{"cus"}, []string{"pi"},
-		},
-		`{"subscriptions":[{"id":"sub","customer":"cus","changed":T,"stopped":true,"ended":true}],` +
-			`"payments":[{"id":"in","customer":"cus","subscription":"sub","payment_intent":"pi","plan":"p","start":T,` +
-			`"created":T,"end":T,"months":1,"has_credit":true,"settled":true,"review":"r"}],"base":T,"result":T,"forgotten":T}`: ledger{
-			[]subscription{{"sub", "cus", at, true, true}},
-			[]payment{{"in", "cus", "sub", "pi", "p", at, at, at, 1, true, true, "r"}},
-			at, at, at,
-		},
-		`{"event":{"kind":"invoice","id":"evt","object":"in","created":T,"customer":"cus","subscription":"sub",` +
-			`"payment_intent":"pi","payment_link":"plink","paid":true,"lines":[{"price":"price","start":T,"end":T}],` +
-			`"has_credit":true,"has_more_lines":true,"renews":true,"ended":true,"partial":true,"problem":"p"},` +
-			`"state":"waiting","account":"7","received":T,"reason":"r"}`: Item{
-			stripe.Event{
-				Kind: stripe.Invoice, ID: "evt", Object: "in", Created: at, Customer: "cus", Subscription: "sub",
-				PaymentIntent: "pi", Reference: "not stored", PaymentLink: "plink", Paid: true,
-				Lines:     []stripe.Line{{Price: "price", Start: at, End: at}},
-				HasCredit: true, HasMoreLines: true, Renews: true, Ended: true, Partial: true, Problem: "p",
-			},
-			Waiting, 7, at, "r",
-		},
-	} {
-		if got := strings.ReplaceAll(string(must(json.Marshal(value))), date, "T"); got != want {
-			t.Errorf("\n got %s\nwant %s", got, want)
-		}
-	}
-	if got := fmt.Sprint(nameItemRecord("in_1"), " ", nameItemRecord("in_2")); got != "billing/items/13 billing/items/07" {
-		t.Errorf("the records of two items are %s", got)
-	}
 }

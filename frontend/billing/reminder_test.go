@@ -1,4 +1,4 @@
-package billing
+package billing_test
 
 import (
 	"strings"
@@ -43,7 +43,7 @@ func TestLateSubscriber(t *testing.T) {
 		s.wantMail(b.id, i+2, link)
 	}
 	s.wantMail(b.id, 4, "account is closed", "subscription still renews")
-	s.rules.Settings.FindPage = func() (string, error) { return "https://example.org/account/", nil }
+	s.policy.Page = "https://example.org/account/"
 	_, refusal := s.Lookup.Login(s.ctx, b.address)
 	if help := s.rules.Settings.DescribeBrand().FormatHelp(refusal); help != "; see https://example.org/account/" {
 		t.Errorf("the refusal of a login ends with %q", help)

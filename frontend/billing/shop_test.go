@@ -1,4 +1,4 @@
-package billing
+package billing_test
 
 import (
 	"bytes"
@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"mime/quotedprintable"
 	"net/http"
 	"net/http/httptest"
@@ -16,13 +15,12 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/billing/stripe"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
-	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/provision/provisiontest"
 	"altmail.se/altmail/frontend/sweep"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -39,7 +37,7 @@ const (
 // shop is a provider that sells the plans small and large.
 type shop struct {
 	*testing.T
-	*Service
+	*billing.Service
 	rules       *provision.Rules
 	sweeper     *sweep.Sweeper
 	ctx         context.Context
@@ -49,15 +47,6 @@ type shop struct {
 	root        mailstore.AccountID
 	accounts    int
 }
-
-type noPeers struct{ cluster.Peers }
-
-func (noPeers) Handle(cluster.Method, cluster.Handler) {}
-
-type noSessions struct{}
-
-func (noSessions) Sessions() []session.Info         { return nil }
-func (noSessions) Kick(func(session.Info) bool) int { return 0 }
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -76,23 +65,13 @@ func newShop(t *testing.T) *shop {
 		Schedule:    provision.Schedule{RemindBefore: 7 * day, ReadOnlyAfter: 14 * day, DeferAfter: 30 * day, CloseAfter: 60 * day},
 		Provider:    provision.Provider{PaymentURL: portal},
 	}}
-	rules := provision.New(provision.Config{
-		Lookup:  store.Lookup,
-		Commit:  store.Commit,
-		Log:     slog.New(slog.DiscardHandler),
-		Policy:  func() provision.Policy { return s.policy },
-		Domains: &domain.Service{Lookup: store.Lookup, Commit: store.Commit},
-		Clock:   func() (time.Time, string) { return store.Now(), s.incarnation },
-		Clients: session.NewCluster(session.ClusterConfig{
-			Server:  noSessions{},
-			Peers:   noPeers{},
-			Members: func() []cluster.NodeID { return nil },
-		}),
-	})
-	s.Service = New(rules, store.Now)
+	cfg := provisiontest.NewConfig(store)
+	cfg.Policy = func() provision.Policy { return s.policy }
+	cfg.Clock = func() (time.Time, string) { return store.Now(), s.incarnation }
+	rules := provision.New(cfg)
+	s.Service = billing.New(rules, store.Now)
 	s.rules = rules
-	s.sweeper = sweep.New(rules)
-	s.sweeper.SweepPayments = s.SweepItems
+	s.sweeper = sweep.New(rules, s.Service)
 	s.root = store.AddAccount(postmaster, "secret")
 	s.check(s.Commit.SetPostmaster(s.ctx, s.root))
 	s.check(s.SetSecrets(s.ctx, []string{secret}))
@@ -172,7 +151,7 @@ func (b buyer) prepay(at time.Time, plan, id string) []byte {
 }
 
 func (s *shop) send(body []byte, signature string) int {
-	r := httptest.NewRequest(http.MethodPost, WebhookPath, bytes.NewReader(body))
+	r := httptest.NewRequest(http.MethodPost, billing.WebhookPath, bytes.NewReader(body))
 	r.Header.Set(stripe.SignatureHeader, signature)
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)

@@ -1,4 +1,4 @@
-package billing
+package billing_test
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
@@ -69,7 +70,7 @@ func TestOnlyADateOpensPendingAccount(t *testing.T) {
 func TestImportRefusesPendingAccount(t *testing.T) {
 	s := newShop(t)
 	b := s.signUp()
-	_, err := s.ImportCustomer(s.ctx, Customer{Address: b.address, Plan: "small", PaidUntil: "2099-01-01"})
+	_, err := s.ImportCustomer(s.ctx, billing.Customer{Address: b.address, Plan: "small", PaidUntil: "2099-01-01"})
 	s.wantError(err, mailstore.ErrExists)
 	s.wantStatusOf(b, lookup.Reopenable)
 }

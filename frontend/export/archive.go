@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/mbox"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
@@ -24,7 +25,7 @@ import (
 )
 
 // maxArchives bounds the archives that a node writes at a time. Each takes about 2 MB. It is far
-// above the number of cores, because slow clients hold a place and Service.Fair divides the time.
+// above the number of cores, because slow clients hold a place and Exporter.Fair divides the time.
 const maxArchives = 128
 
 const (
@@ -41,11 +42,8 @@ type Exporter struct {
 	Trace  *trace.Recorder
 	// Fair, if set, charges accounts for their archives.
 	Fair *fairshare.Scheduler
-	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
-	ExportAccess func(*lookup.Account, Limit) (any, error)
-	// ExportPayments, if set, returns the account's payments and subscriptions, for its export.
-	ExportPayments func(*lookup.Account) (any, error)
 
+	Access        *access.Service
 	Directory     *provision.Directory
 	Terms         *provision.Terms
 	Addresses     *provision.Addresses
@@ -56,13 +54,14 @@ type Exporter struct {
 }
 
 // New returns the Exporter for the cluster that the rules apply to.
-func New(rules *provision.Rules, fair *fairshare.Scheduler) *Exporter {
+func New(rules *provision.Rules, logins *access.Service, fair *fairshare.Scheduler) *Exporter {
 	return &Exporter{
 		Lookup:        rules.Lookup,
 		Commit:        rules.Commit,
 		Audit:         rules.Directory.Audit,
 		Trace:         rules.Tracer.Trace,
 		Fair:          fair,
+		Access:        logins,
 		Directory:     rules.Directory,
 		Terms:         rules.Terms,
 		Addresses:     rules.Addresses,

@@ -8,6 +8,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -27,7 +28,8 @@ func (c stalledClient) Write(p []byte) (int, error) {
 
 func TestStalledDownloadsLeaveRoom(t *testing.T) {
 	st := storetest.New(t)
-	s := New(provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit}), fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler)))
+	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit})
+	s := New(rules, access.New(rules, nil, st.Now), fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler)))
 	s.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
 	release := make(chan struct{})
 	var started, ended sync.WaitGroup

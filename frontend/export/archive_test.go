@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -35,7 +36,8 @@ func TestWriteArchive(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := New(provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})}), nil)
+	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})})
+	s := New(rules, access.New(rules, nil, st.Now), nil)
 	anna, bo := st.Account("anna@example.org", "pw"), st.Account("bo@example.org", "pw")
 	fill := func(name string, n int, text string) mailstore.MailboxID {
 		box, err := st.Commit.Create(ctx, anna, name, 0)

@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
@@ -154,8 +155,8 @@ func (s *Exporter) exportTerms(_ context.Context, a *lookup.Account, limit Limit
 		out["paid_until"] = st.PaidUntil.Format(time.DateOnly)
 	}
 	// The payments have dates, which a limit would have to cover.
-	if s.ExportPayments != nil && !limit.IsSet() {
-		out["stripe"], err = s.ExportPayments(a)
+	if !limit.IsSet() {
+		out["stripe"], err = billing.DescribeLedger(a)
 	}
 	return out, err
 }
@@ -174,10 +175,7 @@ func (s *Exporter) exportTrace(ctx context.Context, a *lookup.Account, limit Lim
 }
 
 func (s *Exporter) exportAccess(_ context.Context, a *lookup.Account, limit Limit) (any, error) {
-	if s.ExportAccess == nil {
-		return object{}, nil
-	}
-	return s.ExportAccess(a, limit)
+	return s.Access.DescribeAccess(a, limit.IncludesTime)
 }
 
 // exportAnnotations returns annotations (RFC 5464) by name. A value that is not UTF-8 is given

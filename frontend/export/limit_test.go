@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -38,7 +39,8 @@ func (f *exportFixture) must(err error) {
 func newExportFixture(t *testing.T) *exportFixture {
 	st := storetest.NewWith(t, storetest.Options{TraceFor: func() time.Duration { return time.Hour }})
 	log := st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
-	s := New(provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: log}), nil)
+	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: log})
+	s := New(rules, access.New(rules, nil, st.Now), nil)
 	ctx, anna := t.Context(), st.Account("anna@example.org", "pw")
 	f := &exportFixture{t: t, service: s, account: anna}
 

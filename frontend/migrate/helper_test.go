@@ -16,12 +16,12 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/provisiontest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -60,7 +60,7 @@ func newRig(t *testing.T) *rig {
 	r.must(err)
 	srv := &http.Server{ConnContext: admin.ConnContext, Handler: admin.New(admin.Config{
 		Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler),
-		Provision: provision.New(provision.Config{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)}),
+		Provision: provision.New(provisiontest.NewConfig(s)),
 		Audit:     s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
 	}).API()}
 	done := make(chan error)

@@ -1,20 +1,18 @@
 package migrate_test
 
 import (
-	"log/slog"
 	"testing"
 
-	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provision/provisiontest"
 	"altmail.se/altmail/mailstore/commit"
 )
 
 func TestAppPasswordBeforeImportKeepsUIDs(t *testing.T) {
 	r := newRig(t)
 	s := r.store
-	rules := access.New(provision.New(provision.Config{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Log: slog.New(slog.DiscardHandler)}), nil, s.Now)
-	rules.Settings.FindPage = func() (string, error) { return "https://example.se/account/", nil }
+	rules := access.New(provision.New(provisiontest.NewConfig(s)), nil, s.Now)
 	s.Commit.OnGrant = rules.AnnounceGrants
 	s.Commit.OnMail = rules.ReleaseNotice
 	s.Commit.ReportGrants(t.Context(), r.anna.ID(), nil, commit.Grant{Kind: commit.GrantApp, Object: "phone", To: "imap"})

@@ -14,8 +14,11 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve"
+	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -27,11 +30,11 @@ type Notifier struct {
 	Commit  *commit.Writer
 	Domains *domain.Service
 	Log     *slog.Logger
-	// Relay, if set, signs a warning and queues it for an account's outside targets, once for each op.
-	// No limit stops it, so it is not for notices that a user can cause at will.
-	Relay func(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error
-	// ListRedirects, if set, returns where an account's Sieve script would redirect a notice.
-	ListRedirects func(context.Context, *lookup.Account, *commit.Message) ([]string, error)
+	// Sieve finds the targets to which an account redirects a notice, Keys signs the notice for them,
+	// and Queue sends it.
+	Sieve *delivery.Runner
+	Keys  *sign.Keys
+	Queue *queue.Runner
 	// Alert mails the operator at Policy.Contact, once for each op. It is needed if there is one.
 	Alert func(ctx context.Context, op cluster.OpID, contact, subject, text string) error
 
@@ -129,12 +132,9 @@ func (s *Notifier) listNoticeTargets(ctx context.Context, a *lookup.Account, not
 	if err != nil {
 		return nil, err
 	}
-	var redirects []string
-	if s.ListRedirects != nil {
-		redirects, err = s.ListRedirects(ctx, a, notice)
-		if err != nil {
-			return nil, fmt.Errorf("run the Sieve script: %w", err)
-		}
+	redirects, err := s.Sieve.ListNoticeRedirects(ctx, a, notice, s.Settings.readWallClock())
+	if err != nil {
+		return nil, fmt.Errorf("run the Sieve script: %w", err)
 	}
 	targets := slices.Concat(forwards, redirects)
 	// No mail reaches an address without a valid domain, and the queue would refuse the others too.
@@ -202,26 +202,26 @@ func (s *Notifier) storeNotice(ctx context.Context, op cluster.OpID, a *lookup.A
 func (s *Notifier) forwardNotice(
 	ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message, targets []string,
 ) error {
-	if len(targets) == 0 || s.Relay == nil {
+	if len(targets) == 0 {
 		return nil
 	}
-	err := s.queueNotice(op, func(op cluster.OpID) error { return s.Relay(ctx, op, a, m.Raw, targets) })
+	err := s.queueNotice(op, func(op cluster.OpID) error { return s.relayNotice(ctx, op, a, m.Raw, targets) })
 	if err != nil {
 		return fmt.Errorf("forward the notice: %w", err)
 	}
 	return nil
 }
 
-// queueNotice calls queue with an operation id for the notice that op names. A mail group answers
+// queueNotice calls enqueue with an operation id for the notice that op names. A mail group answers
 // a repeated id as before (R13), so after a refusal the next attempt gets a new one. Only this
 // process knows that id; at worst, another node queues the notice a second time.
-func (s *Notifier) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) error {
+func (s *Notifier) queueNotice(op cluster.OpID, enqueue func(cluster.OpID) error) error {
 	attempt := op
 	replaced, ok := s.replacedOps.Load(op)
 	if ok {
 		attempt = replaced.(cluster.OpID)
 	}
-	err := queue(attempt)
+	err := enqueue(attempt)
 	if errors.Is(err, mailstore.ErrOverQuota) || errors.Is(err, mailstore.ErrNotPermitted) {
 		s.replacedOps.Store(op, commit.NewOp())
 	}
@@ -231,3 +231,53 @@ func (s *Notifier) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) 
 // ForgetAttempts drops the operation ids that replace those of refused notices. Call it when no
 // notice is left to repeat.
 func (s *Notifier) ForgetAttempts() { s.replacedOps.Clear() }
+
+// relayNotice queues a warning for an account's targets. The default postmaster is its sender, but it
+// counts against the account and waits in its queue, so that it delays nobody else. No limit stops
+// it, so it is not for notices that a user can cause at will.
+func (s *Notifier) relayNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error {
+	from, err := FindReportSender(ctx, s.Lookup)
+	if err != nil {
+		return err
+	}
+	facts := sign.Inspect(raw)
+	fields, err := s.Keys.Sign(facts.Domain, raw)
+	if err != nil {
+		return err
+	}
+	m, err := ingest.Message(slices.Concat(fields, raw))
+	if err != nil {
+		return err
+	}
+	e := mailstore.Envelope{
+		From:      from,
+		Report:    true,
+		Forwarded: a.Address(),
+		EightBit:  facts.EightBit,
+		UTF8:      facts.UTF8,
+	}
+	for _, address := range to {
+		e.To = append(e.To, mailstore.Addressee{Address: address})
+	}
+	out := s.Queue.Outgoing(a.ID(), e)
+	out.Cause = commit.CauseWarning
+	out.Note = "as a warning of the provider"
+	_, _, err = s.Commit.Send(ctx, op, &m, out, nil)
+	return err
+}
+
+// FindReportSender returns the postmaster address in the domain of the default postmaster.
+func FindReportSender(ctx context.Context, r *lookup.Reader) (string, error) {
+	t, err := r.Postmaster()
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return "", errors.New("reports need a default postmaster; choose one with altmail domain postmaster")
+	}
+	if err != nil {
+		return "", err
+	}
+	a, err := r.Open(ctx, t.Account)
+	if err != nil {
+		return "", err
+	}
+	return "postmaster@" + lookup.RecipientDomain(a.Address()), nil
+}

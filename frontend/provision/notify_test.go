@@ -9,6 +9,9 @@ import (
 	"testing"
 
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -45,4 +48,31 @@ func TestRepeatedNoticeWithOtherFooterIsStoredOnce(t *testing.T) {
 	}
 	s.ExpectStep(s.Anna, lookup.StepNone, 1)
 	s.Store.Check()
+}
+
+func TestWarningIsChargedToItsAccount(t *testing.T) {
+	for name, restrict := range map[string]func(*shop){
+		"closed":    func(s *shop) { s.SetTerms(bo, provision.TermsChange{Step: "closed"}) },
+		"suspended": func(s *shop) { s.Is(s.Commit.SuspendAccount(s.ctx, s.Bo), nil) },
+		"frozen":    func(s *shop) { s.Is(s.Commit.SetSending(s.ctx, s.Bo, nil, new(true)), nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			s.Notifier.Queue = queue.New(queue.Config{Limits: commit.SendLimits{NewRecipients: 1, Entries: 1, Bytes: 1}})
+			s.Is(s.Addresses.SetForward(s.ctx, bo, []string{"a@far.example", "b@other.example"}), nil)
+			restrict(s)
+			a := s.Store.Open(s.Bo)
+			s.Is(provision.DeliverNotice(s.Notifier, s.ctx, commit.NewOp(), a, "Subject", "Text.", true), nil)
+			s.Is(s.Lookup.Queue(s.ctx, lookup.QueueFilter{}, func(e *lookup.Entry) error {
+				if e.Account != s.Bo || e.Hold != mailstore.NotHeld {
+					t.Errorf("the entry is %+v", e.Schedule)
+				}
+				return nil
+			}), nil)
+			sending, err := a.Sending(s.Store.Now())
+			if err != nil || sending.Entries != 2 || sending.New != 2 {
+				t.Errorf("got %+v, %v", sending, err)
+			}
+		})
+	}
 }

@@ -229,7 +229,7 @@ func (s *Plans) explainPayment(id mailstore.AccountID, t lookup.Terms) (string, 
 		}
 		b.WriteString(describeOffer(checkout.Offers[0]))
 	}
-	if page := s.Settings.findPageIfOn(); page != "" && len(checkout.Offers) > 0 {
+	if page := s.Settings.ReadPolicy().Page; page != "" && len(checkout.Offers) > 0 {
 		fmt.Fprintf(&b, "\nYou also find the links for paying when you log in to your account:\n%s\n", page)
 	}
 	if b.Len() > 0 {

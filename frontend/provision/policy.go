@@ -21,8 +21,6 @@ type Settings struct {
 	Clock func() (now time.Time, incarnation string)
 	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
 	WallClock func() time.Time
-	// FindPage, if set, returns the address of the users' page, or an error if that is off.
-	FindPage func() (string, error)
 }
 
 // Policy holds the cluster's settings for accounts. The zero Policy has no steps of
@@ -50,6 +48,10 @@ type Policy struct {
 	Contact string
 	// Provider has the name and the links that the page and the notices show.
 	Provider Provider
+	// Page is the address of the user's page, with a final slash. While the page is off it is empty,
+	// and PageErr says how to turn it on.
+	Page    string
+	PageErr error
 }
 
 // Provider is the provider's name and links.
@@ -60,7 +62,7 @@ func (s *Settings) DescribeBrand() Provider {
 	provider := s.ReadPolicy().Provider
 	isOn, err := s.IsBillingOn()
 	if isOn && err == nil { // in doubt, the other links still help
-		provider.CheckoutURL = s.findPageIfOn()
+		provider.CheckoutURL = s.ReadPolicy().Page
 	}
 	return provider
 }
@@ -92,10 +94,7 @@ func (s *Settings) ReadClock() (now time.Time, incarnation string) {
 // the cluster's time and the wall clock, so that the wait stays whole when the former catches up.
 func (s *Settings) FindWaitStart() time.Time {
 	now, _ := s.ReadClock()
-	if s.WallClock == nil {
-		return now
-	}
-	return FindLatest(now, s.WallClock().UTC().Truncate(time.Second))
+	return FindLatest(now, s.readWallClock().UTC().Truncate(time.Second))
 }
 
 // formatTime returns a time for the operator.
@@ -112,16 +111,19 @@ func (s *Settings) IsBillingOn() (bool, error) {
 	return len(endpoint) > 0, err
 }
 
-// findPageIfOn returns the address of the user's page, or "" if that is off.
-func (s *Settings) findPageIfOn() string {
-	if s.FindPage == nil {
-		return ""
+// FindPage returns the address of the user's page, or an error that says how to turn it on.
+func (s *Settings) FindPage() (string, error) {
+	policy := s.ReadPolicy()
+	return policy.Page, policy.PageErr
+}
+
+// readWallClock returns this node's time.
+func (s *Settings) readWallClock() time.Time {
+	if s.WallClock == nil {
+		now, _ := s.ReadClock()
+		return now
 	}
-	page, err := s.FindPage()
-	if err != nil {
-		return ""
-	}
-	return page
+	return s.WallClock()
 }
 
 // referToSupport returns the end of a sentence that leads the user to the provider.
@@ -136,7 +138,7 @@ func (s *Settings) referToSupport() string {
 // ReferToFolders returns the paragraph of a notice that leads to the settings of Trash and Junk.
 // advice is a sentence without its full stop.
 func (s *Settings) ReferToFolders(advice string) string {
-	page := s.findPageIfOn()
+	page := s.ReadPolicy().Page
 	if page == "" {
 		return "\n" + advice + " with the help of your provider.\n"
 	}

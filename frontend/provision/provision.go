@@ -1,7 +1,8 @@
-// Package provision holds the rules for accounts, addresses and aliases, and Sieve
-// scripts. The admin API and ManageSieve both call it; it depends on no protocol.
+// Package provision holds the rules for accounts: their addresses, plans and sign-up, non-payment,
+// closing, erasure and preservation, and the notices about these. [Rules] lists one type for each
+// subject. The admin API, the user's page, billing and the sweep call them; they depend on no protocol.
 //
-// The methods of [Service] read linearizably. Their errors match those of mailstore and
+// The methods read linearizably. Their errors match those of mailstore and
 // cluster. Errors and notes are sentences for the operator, or for the user if the method takes
 // an account's id.
 package provision
@@ -13,7 +14,10 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -46,15 +50,13 @@ type Config struct {
 	Clock func() (now time.Time, incarnation string)
 	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
 	WallClock func() time.Time
-	// Relay, if set, signs a warning and queues it for an account's outside targets, once for each op.
-	// No limit stops it, so it is not for notices that a user can cause at will.
-	Relay func(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error
-	// ListRedirects, if set, returns where an account's Sieve script would redirect a notice.
-	ListRedirects func(context.Context, *lookup.Account, *commit.Message) ([]string, error)
+	// Sieve finds the targets to which an account redirects a notice, Keys signs the notice for them,
+	// and Queue sends it.
+	Sieve *delivery.Runner
+	Keys  *sign.Keys
+	Queue *queue.Runner
 	// Alert mails the operator at Policy.Contact, once for each op. It is needed if there is one.
 	Alert func(ctx context.Context, op cluster.OpID, contact, subject, text string) error
-	// FindPage, if set, returns the address of the users' page, or an error if that is off.
-	FindPage func() (string, error)
 }
 
 // Rules holds the rules of a cluster by subject. Each uses only those before it, and is safe for
@@ -90,18 +92,18 @@ func New(c Config) *Rules {
 		SyncPolicy: c.SyncPolicy,
 		Clock:      c.Clock,
 		WallClock:  c.WallClock,
-		FindPage:   c.FindPage,
 	}
 	r.Directory = &Directory{Lookup: c.Lookup, Commit: c.Commit, Clients: c.Clients, Audit: c.Audit, Log: c.Log}
 	r.Notifier = &Notifier{
-		Lookup:        c.Lookup,
-		Commit:        c.Commit,
-		Domains:       c.Domains,
-		Log:           c.Log,
-		Relay:         c.Relay,
-		ListRedirects: c.ListRedirects,
-		Alert:         c.Alert,
-		Settings:      r.Settings,
+		Lookup:   c.Lookup,
+		Commit:   c.Commit,
+		Domains:  c.Domains,
+		Log:      c.Log,
+		Sieve:    c.Sieve,
+		Keys:     c.Keys,
+		Queue:    c.Queue,
+		Alert:    c.Alert,
+		Settings: r.Settings,
 	}
 	r.Plans = &Plans{Lookup: c.Lookup, Commit: c.Commit, Settings: r.Settings, Directory: r.Directory}
 	r.Broadcasts = &Broadcasts{

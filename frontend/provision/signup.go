@@ -92,10 +92,8 @@ func (s *SignUps) FindSignUpObstacle() (string, error) {
 	if len(domains) == 0 {
 		return "it needs a domain without a catch-all in provider.domain or accounts.alias_domains", nil
 	}
-	if s.Settings.FindPage != nil {
-		if _, off := s.Settings.FindPage(); off != nil {
-			return off.Error(), nil
-		}
+	if _, off := s.Settings.FindPage(); off != nil {
+		return off.Error(), nil
 	}
 	return "", nil
 }

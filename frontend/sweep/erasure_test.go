@@ -265,6 +265,7 @@ func TestErasureNeedsPostmaster(t *testing.T) {
 			s := newShop(t)
 			restrict(s)
 			s.CloseAccount(anna, false)
+			s.fillQueue()
 			for range 2 {
 				s.Store.Advance(8 * day)
 				_, err := s.sweeper.Sweep(s.ctx)
@@ -321,17 +322,17 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 			s := newShop(t)
 			prepare(s)
 			q := &fullQueue{answers: map[cluster.OpID]error{}}
-			s.Notifier.Relay = func(_ context.Context, op cluster.OpID, _ *lookup.Account, _ []byte, _ []string) error {
-				return q.queueMail(op)
-			}
 			s.Notifier.Alert = func(_ context.Context, op cluster.OpID, _, _, _ string) error { return q.queueMail(op) }
 			s.CloseAccount(anna, false)
+			s.fillQueue()
 			for range 2 {
 				s.Is(dropValue(s.sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
 				s.Store.Advance(8 * day)
 			}
 			q.hasRoom = true
+			s.emptyQueue()
 			s.pass(0)
+			q.queued += s.emptyQueue()
 			s.expectErasureAfter(7 * day)
 			if q.queued != 1 {
 				t.Errorf("%d notices were queued, want 1", q.queued)
@@ -344,13 +345,12 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 func TestOperatorHearsOfLaterErasure(t *testing.T) {
 	s := newShop(t)
 	s.Is(s.Addresses.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
-	s.Notifier.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
-		return mailstore.ErrOverQuota
-	}
 	s.Policy.UndoClose = 0
 	s.CloseAccount(anna, false)
+	s.fillQueue()
 	s.Is(dropValue(s.sweeper.Sweep(s.ctx)), mailstore.ErrOverQuota)
-	s.Notifier.Relay, s.Policy.UndoClose = nil, 7*day
+	s.emptyQueue()
+	s.Policy.UndoClose = 7 * day
 	s.pass(0)
 	s.ExpectStep(s.Root, lookup.StepNone, 2)
 	s.ExpectStep(s.Anna, lookup.StepClosed, 2)

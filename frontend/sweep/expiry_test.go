@@ -192,13 +192,14 @@ func TestExpiryWaitsAfterOutage(t *testing.T) {
 // A renamed folder keeps its special use, which its user may not know.
 func TestExpiryNoticeNamesTheFolder(t *testing.T) {
 	s := newShop(t)
-	relayed := s.recordRelayed()
+	s.redirectMail()
 	s.storeMail("Junk", 10)
 	s.Is(s.Commit.Rename(s.ctx, s.Store.Open(s.Anna), "Junk", "Offers"), nil)
 	s.setPlanExpiry(36 * time.Hour)
 	s.passAndExpire(0, "Offers", 1)
-	if len(*relayed) != 1 || !strings.Contains((*relayed)[0], `in the folder "Offers" for 36 hours.`) {
-		t.Errorf("the notices: %q", *relayed)
+	relayed := s.readQueue()
+	if len(relayed) != 1 || !strings.Contains(relayed[0], `in the folder "Offers" for 36 hours.`) {
+		t.Errorf("the notices: %q", relayed)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -16,7 +17,7 @@ func (s *shop) restartAfter(outage time.Duration) {
 	wallClock := s.Settings.WallClock
 	s.Rules = s.NewRules()
 	s.Settings.WallClock = wallClock
-	s.sweeper = New(s.Rules)
+	s.sweeper = New(s.Rules, billing.New(s.Rules, s.Store.Now))
 	s.pass(outage)
 }
 

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -284,7 +285,9 @@ func TestPreservedLoginsEndWithThePreservation(t *testing.T) {
 	}
 }
 
-func (s *shop) newExporter() *export.Exporter { return export.New(s.Rules, nil) }
+func (s *shop) newExporter() *export.Exporter {
+	return export.New(s.Rules, access.New(s.Rules, nil, s.Store.Now), nil)
+}
 
 func (s *shop) parseLimit(since string, metadataOnly bool) export.Limit {
 	s.Helper()

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -14,6 +13,8 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -55,17 +56,45 @@ func (s *shop) watchQuotas() {
 	s.doChores((&quotaWatch{Sweeper: s.sweeper}).findChores)
 }
 
-// recordRelayed gives Anna a forward, and returns the notices that go there.
-func (s *shop) recordRelayed() *[]string {
-	relayed := new([]string)
-	s.Notifier.ListRedirects = func(context.Context, *lookup.Account, *commit.Message) ([]string, error) {
-		return []string{"anna@far.example"}, nil
+// redirectMail gives Anna a script that redirects all mail.
+func (s *shop) redirectMail() {
+	s.Helper()
+	filter := userscript.Filter{Name: "main", Text: []byte(`redirect "anna@far.example";`), On: true}
+	s.Is(dropValue(userscript.SetFilter(s.ctx, s.Commit, s.Store.Open(s.Anna), filter)), nil)
+}
+
+// readQueue returns the messages in Anna's queue, oldest first.
+func (s *shop) readQueue() (texts []string) {
+	s.Helper()
+	s.Is(s.Lookup.Queue(s.ctx, lookup.QueueFilter{Account: s.Anna}, func(e *lookup.Entry) error {
+		b, err := e.Open(s.ctx)
+		s.Is(err, nil)
+		texts = append(texts, s.readBody(b))
+		return b.Close()
+	}), nil)
+	return texts
+}
+
+// fillQueue leaves no room in Anna's queue, not even in the reserve for warnings.
+func (s *shop) fillQueue() {
+	s.Helper()
+	s.Notifier.Queue = queue.New(queue.Config{Limits: commit.SendLimits{Entries: 1}})
+	out := &commit.Outgoing{Account: s.Anna, Envelope: mailstore.Envelope{From: anna, Report: true}, Cause: commit.CauseWarning}
+	for n := range 101 {
+		out.To = append(out.To, mailstore.Addressee{Address: fmt.Sprintf("x@far%d.example", n)})
 	}
-	s.Notifier.Relay = func(_ context.Context, _ cluster.OpID, _ *lookup.Account, raw []byte, _ []string) error {
-		*relayed = append(*relayed, strings.ReplaceAll(string(raw), "=\r\n", ""))
-		return nil
-	}
-	return relayed
+	m, err := ingest.Message([]byte("Subject: x\r\n\r\ntext\r\n"))
+	s.Is(err, nil)
+	_, _, err = s.Commit.Send(s.ctx, commit.NewOp(), &m, out, nil)
+	s.Is(err, nil)
+}
+
+// emptyQueue drops the entries in Anna's queue, and returns their number.
+func (s *shop) emptyQueue() int {
+	s.Helper()
+	_, dropped, err := s.Commit.ChangeQueue(s.ctx, commit.QueueDrop, lookup.QueueFilter{Account: s.Anna})
+	s.Is(err, nil)
+	return dropped
 }
 
 // newQuotaShop gives Anna a quota of 1,000,000 bytes.
@@ -84,7 +113,7 @@ func (s *shop) expectNotices(n uint32) {
 
 func TestQuotaNotices(t *testing.T) {
 	s := newQuotaShop(t)
-	relayed := s.recordRelayed()
+	s.redirectMail()
 	s.storeMail("Sent", 200_000)
 	s.storeMail("Archive", 690_000)
 	s.watchQuotas()
@@ -114,7 +143,7 @@ func TestQuotaNotices(t *testing.T) {
 	s.expectNotices(3)
 
 	for i, subject := range []string{"is nearly full", "is full", "is full"} {
-		text := (*relayed)[i]
+		text := s.readQueue()[i]
 		places := []int{strings.Index(text, subject), strings.Index(text, "- Archive: 6"), strings.Index(text, "- Sent: 195 KiB")}
 		if places[0] < 0 || !slices.IsSorted(places) || strings.Contains(text, "- Drafts") {
 			t.Errorf("notice %d:\n%s", i, text)
@@ -167,7 +196,7 @@ func TestQuotaNoticeAfterLowerQuota(t *testing.T) {
 // A sender that declares the size of its message is deferred before the account is full.
 func TestQuotaNoticeAfterDeferral(t *testing.T) {
 	s := newQuotaShop(t)
-	relayed := s.recordRelayed()
+	s.redirectMail()
 	for notices, size := range []int{500_000, 420_000} {
 		s.storeMail("Archive", size)
 		for range 3 {
@@ -177,8 +206,9 @@ func TestQuotaNoticeAfterDeferral(t *testing.T) {
 		}
 		s.expectNotices(uint32(notices + 1))
 	}
-	if !strings.Contains((*relayed)[0], "no room for a large message") || !strings.Contains((*relayed)[1], "is full") {
-		t.Errorf("the notices: %q", *relayed)
+	relayed := s.readQueue()
+	if !strings.Contains(relayed[0], "no room for a large message") || !strings.Contains(relayed[1], "is full") {
+		t.Errorf("the notices: %q", relayed)
 	}
 }
 
@@ -224,10 +254,8 @@ func TestQuotaNoticeIgnoresShortPeak(t *testing.T) {
 
 func TestQuotaNoticeNeedsNoQueue(t *testing.T) {
 	s := newQuotaShop(t)
-	s.recordRelayed()
-	s.Notifier.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
-		return mailstore.ErrOverQuota
-	}
+	s.redirectMail()
+	s.fillQueue()
 	s.storeMail("Archive", 1_000_000)
 	s.watchQuotas()
 	s.expectNotices(1)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -35,9 +36,8 @@ type Sweeper struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 	Log    *slog.Logger
-	// SweepPayments, if set, applies the payments that could not be applied before. Each sweep begins with it.
-	SweepPayments func(context.Context) error
 
+	Billing       *billing.Service
 	Settings      *provision.Settings
 	Directory     *provision.Directory
 	Notifier      *provision.Notifier
@@ -54,11 +54,12 @@ type Sweeper struct {
 }
 
 // New returns the Sweeper for the cluster that the rules apply to.
-func New(rules *provision.Rules) *Sweeper {
+func New(rules *provision.Rules, payments *billing.Service) *Sweeper {
 	return &Sweeper{
 		Lookup:        rules.Lookup,
 		Commit:        rules.Commit,
 		Log:           rules.Log,
+		Billing:       payments,
 		Settings:      rules.Settings,
 		Directory:     rules.Directory,
 		Notifier:      rules.Notifier,
@@ -144,10 +145,7 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 		return retry, err
 	}
 	// A damaged record must not stop the work that does not need it.
-	var paymentsErr error
-	if s.SweepPayments != nil {
-		paymentsErr = s.SweepPayments(ctx)
-	}
+	paymentsErr := s.Billing.SweepItems(ctx)
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	broadcasts, broadcastsErr := lookup.ReadRecord[[]provision.BroadcastProgress](s.Lookup, provision.RecordBroadcasts)
 	all, termsErr := s.Lookup.ListTerms()

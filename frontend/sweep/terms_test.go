@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
@@ -35,7 +36,7 @@ type shop struct {
 
 func newShop(t *testing.T) *shop {
 	s := &shop{Shop: provisiontest.NewShop(t), ctx: t.Context()}
-	s.sweeper = New(s.Rules)
+	s.sweeper = New(s.Rules, billing.New(s.Rules, s.Store.Now))
 	return s
 }
 

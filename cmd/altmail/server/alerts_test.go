@@ -9,7 +9,6 @@ import (
 	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -73,32 +72,6 @@ func TestContactIsFoundWithoutMajority(t *testing.T) {
 		if len(notes) > 0 {
 			t.Errorf("%s: %q", address, notes)
 		}
-	}
-}
-
-func TestWarningIsChargedToItsAccount(t *testing.T) {
-	for name, restrict := range map[string]func(*contactFixture){
-		"closed":    func(f *contactFixture) { f.setStep(lookup.StepClosed) },
-		"suspended": func(f *contactFixture) { f.must(f.stack.Commit.SuspendAccount(f.Context(), f.bo.ID())) },
-		"frozen":    func(f *contactFixture) { f.must(f.stack.Commit.SetSending(f.Context(), f.bo.ID(), nil, new(true))) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newContactFixture(t)
-			f.node.sender.runner = queue.New(queue.Config{Limits: commit.SendLimits{NewRecipients: 1, Entries: 1, Bytes: 1}})
-			restrict(f)
-			raw := []byte("From: postmaster@example.org\r\n\r\nText.\r\n")
-			f.must(f.node.relayNotice(t.Context(), commit.NewOp(), f.bo, raw, []string{"a@far.example", "b@other.example"}))
-			f.must(f.stack.Lookup.Queue(t.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
-				if e.Account != f.bo.ID() || e.Hold != mailstore.NotHeld {
-					t.Errorf("the entry is %+v", e.Schedule)
-				}
-				return nil
-			}))
-			sending, err := f.bo.Sending(f.stack.Now())
-			if err != nil || sending.Entries != 2 || sending.New != 2 {
-				t.Errorf("got %+v, %v", sending, err)
-			}
-		})
 	}
 }
 

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/frontend/queue/report/tlsrpt"
@@ -60,21 +60,8 @@ func (n *Node) runReports(r reporter) {
 	}
 }
 
-// reportFrom returns the postmaster address in the domain of the default postmaster.
-func (n *Node) reportFrom() (string, error) {
-	t, err := n.lookup.Postmaster()
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return "", errors.New("reports need a default postmaster; choose one with altmail domain postmaster")
-	}
-	if err != nil {
-		return "", err
-	}
-	a, err := n.lookup.Open(n.ctx, t.Account)
-	if err != nil {
-		return "", err
-	}
-	return "postmaster@" + lookup.RecipientDomain(a.Address()), nil
-}
+// reportFrom returns the sender of reports and alerts.
+func (n *Node) reportFrom() (string, error) { return provision.FindReportSender(n.ctx, n.lookup) }
 
 // sendReport queues a report under the default postmaster's account. The null envelope
 // sender spares the postmaster the bounces.

@@ -10,7 +10,6 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
-	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -206,8 +205,8 @@ func (h *History) addLogin(e loginEvent, l *lookup.Login) {
 }
 
 // DescribeAccess returns, for encoding/json, what this package stores about an account, without secrets.
-// It leaves out the logins that are outside the limit's days.
-func (s *Service) DescribeAccess(a *lookup.Account, limit export.Limit) (any, error) {
+// It leaves out the logins for whose time includes returns false.
+func (s *Service) DescribeAccess(a *lookup.Account, includes func(time.Time) bool) (any, error) {
 	u, err := s.loadUser(a)
 	if err != nil {
 		return nil, err
@@ -225,11 +224,11 @@ func (s *Service) DescribeAccess(a *lookup.Account, limit export.Limit) (any, er
 		return nil, err
 	}
 	for i := range apps {
-		if !limit.IncludesTime(apps[i].LastUse) {
+		if !includes(apps[i].LastUse) {
 			apps[i].LastUse = time.Time{}
 		}
 	}
-	isOutside := func(l Login) bool { return !limit.IncludesTime(l.Time) }
+	isOutside := func(l Login) bool { return !includes(l.Time) }
 	return map[string]any{
 		"app_passwords": apps,
 		"sessions":      slices.DeleteFunc(sessions, isOutside),

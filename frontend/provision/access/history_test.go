@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -30,11 +29,7 @@ func TestDescribeAccessKeepsToDays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	limit, err := export.ParseLimit("2020-03-02", "2020-03-02", false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	described, err := s.DescribeAccess(anna, limit)
+	described, err := s.DescribeAccess(anna, noon.Equal)
 	if err != nil {
 		t.Fatal(err)
 	}

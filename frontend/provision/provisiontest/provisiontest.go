@@ -9,8 +9,11 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -27,6 +30,9 @@ func NewConfig(store *storetest.Stack) provision.Config {
 			Members: func() []cluster.NodeID { return nil },
 		}),
 		Domains: &domain.Service{Lookup: store.Lookup, Commit: store.Commit},
+		Sieve:   delivery.New(delivery.Config{Lookup: store.Lookup}),
+		Keys:    sign.NewKeys(store.Lookup),
+		Queue:   queue.New(queue.Config{Self: cluster.NodeID{1}}),
 		Log:     slog.New(slog.DiscardHandler),
 	}
 }

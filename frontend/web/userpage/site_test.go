@@ -17,10 +17,10 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provision/provisiontest"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -73,16 +73,16 @@ func newSite(t *testing.T) *site {
 	s.AddAccount(anna, password)
 	s.AddAccount(bo, password)
 	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }})
-	s.rules = provision.New(provision.Config{Lookup: s.Lookup, Commit: s.Commit, Domains: &domain.Service{Lookup: s.Lookup, Commit: s.Commit}, Clients: clients, Log: log,
-		Audit: s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
-		Policy: func() provision.Policy {
-			return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider}
-		},
-	})
-	s.rules.Settings.FindPage = func() (string, error) { return "https://example.org" + Path, nil }
+	cfg := provisiontest.NewConfig(s.Stack)
+	cfg.Clients = clients
+	cfg.Log = log
+	cfg.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring})
+	cfg.Policy = func() provision.Policy {
+		return provision.Policy{Aliases: 5, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider, Page: "https://example.org" + Path}
+	}
+	s.rules = provision.New(cfg)
 	s.access = access.New(s.rules, must(auth.New(s.Lookup, 2, nil, log)), s.Now)
-	s.exporter = export.New(s.rules, nil)
-	s.exporter.ExportAccess = s.access.DescribeAccess
+	s.exporter = export.New(s.rules, s.access, nil)
 	s.Commit.OnGrant = s.access.AnnounceGrants
 	s.Commit.OnMail = s.access.ReleaseNotice
 	s.restartHandler()

@@ -1,0 +1,76 @@
+package billing
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/frontend/billing/stripe"
+)
+
+func TestPrepaidPeriodEndsInItsMonth(t *testing.T) {
+	for _, c := range []struct {
+		start  string
+		months int
+		want   string
+	}{
+		{"2027-01-01", 1, "2027-01-31"},
+		{"2027-01-28", 1, "2027-02-27"},
+		{"2027-01-29", 1, "2027-02-28"},
+		{"2027-01-31", 1, "2027-02-28"},
+		{"2027-08-31", 6, "2028-02-29"},
+		{"2028-02-29", 12, "2029-02-28"},
+	} {
+		start, err := time.Parse(time.DateOnly, c.start)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p := payment{Start: start, Months: c.months}
+		if got := p.extendDate(time.Time{}).Format(time.DateOnly); got != c.want {
+			t.Errorf("%d months from %s end on %s, want %s", c.months, c.start, got, c.want)
+		}
+	}
+}
+
+func TestStoredFormats(t *testing.T) {
+	at := time.Unix(1798761600, 0).UTC()
+	const date = `"2027-01-01T00:00:00Z"`
+	for want, value := range map[string]any{
+		`{"secrets":["s"],"theft":1}`: endpoint{[]string{"s"}, 1},
+		`{"subscriptions":["sub"],"customers":["cus"],"payment_intents":["pi"]}`: ledgerIDs{
+			[]string{"sub"}, []string{"cus"}, []string{"pi"},
+		},
+		`{"subscriptions":[{"id":"sub","customer":"cus","changed":T,"stopped":true,"ended":true}],` +
+			`"payments":[{"id":"in","customer":"cus","subscription":"sub","payment_intent":"pi","plan":"p","start":T,` +
+			`"created":T,"end":T,"months":1,"has_credit":true,"settled":true,"review":"r"}],"base":T,"result":T,"forgotten":T}`: ledger{
+			[]subscription{{"sub", "cus", at, true, true}},
+			[]payment{{"in", "cus", "sub", "pi", "p", at, at, at, 1, true, true, "r"}},
+			at, at, at,
+		},
+		`{"event":{"kind":"invoice","id":"evt","object":"in","created":T,"customer":"cus","subscription":"sub",` +
+			`"payment_intent":"pi","payment_link":"plink","paid":true,"lines":[{"price":"price","start":T,"end":T}],` +
+			`"has_credit":true,"has_more_lines":true,"renews":true,"ended":true,"partial":true,"problem":"p"},` +
+			`"state":"waiting","account":"7","received":T,"reason":"r"}`: Item{
+			stripe.Event{
+				Kind: stripe.Invoice, ID: "evt", Object: "in", Created: at, Customer: "cus", Subscription: "sub",
+				PaymentIntent: "pi", Reference: "not stored", PaymentLink: "plink", Paid: true,
+				Lines:     []stripe.Line{{Price: "price", Start: at, End: at}},
+				HasCredit: true, HasMoreLines: true, Renews: true, Ended: true, Partial: true, Problem: "p",
+			},
+			Waiting, 7, at, "r",
+		},
+	} {
+		raw, err := json.Marshal(value)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.ReplaceAll(string(raw), date, "T"); got != want {
+			t.Errorf("\n got %s\nwant %s", got, want)
+		}
+	}
+	if got := fmt.Sprint(nameItemRecord("in_1"), " ", nameItemRecord("in_2")); got != "billing/items/13 billing/items/07" {
+		t.Errorf("the records of two items are %s", got)
+	}
+}
