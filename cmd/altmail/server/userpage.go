@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"net/http"
@@ -55,7 +54,10 @@ func (n *Node) findPageURL() (string, error) {
 // findPageHost returns the host at which browsers reach the page, with its port if that is needed.
 func (n *Node) findPageHost() (string, error) {
 	c := n.currentConfig()
-	host := cmp.Or(c.Provider.Host(), n.cfg.Host())
+	host := c.Provider.Host()
+	if host == "" {
+		host = n.cfg.Host()
+	}
 	if n.cfg.Web.BehindProxy || len(n.cfg.Proxy.From) > 0 {
 		return host, nil
 	}
