@@ -23,7 +23,7 @@ func (s *clientSession) mayLogin() bool { return s.tls || s.srv.config().AllowPl
 
 func (s *clientSession) saslOptions() *sasl.Options {
 	c, _ := s.tlsConn()
-	return s.srv.Logins.SASL(c)
+	return s.srv.logins.SASL(c)
 }
 
 func cmdLogout(c *call) error {
@@ -174,7 +174,7 @@ const maxResponse = 64 << 10
 func (c *call) runLogin(x *sasl.Exchange, msg []byte) error {
 	s := c.s
 	var mask []string
-	account, err := s.srv.Logins.Run(s.link, session.Dialogue{
+	account, err := s.srv.logins.Run(s.link, session.Dialogue{
 		Exchange: x,
 		Initial:  msg,
 		Ask:      s.sendChallenge,

@@ -102,7 +102,7 @@ func BenchmarkSelect10k(b *testing.B) {
 
 // One new message is announced to 500 clients that idle on the same mailbox.
 func BenchmarkIdleCrowd(b *testing.B) {
-	k := newKit(b, func(c *Config) { c.Limits.ConnectionsPerAccount = 1000 })
+	k := newKit(b, func(c *Config) { c.Conns.SetAccountLimit(1000) })
 	crowd := make([]*client, 500)
 	for i := range crowd {
 		crowd[i] = k.login("alice")
@@ -125,7 +125,7 @@ func BenchmarkIdleCrowd(b *testing.B) {
 func BenchmarkIdleMemory(b *testing.B) {
 	server, cl := testTLS(b)
 	k := newKit(b, nil)
-	k.serve(func(c *Config) { c.TLS = server; c.Limits.ConnectionsPerAccount = 10000 }, true)
+	k.serve(func(c *Config) { c.TLS = server; c.Conns.SetAccountLimit(10000) }, true)
 	const n = 400
 	measure := func() uint64 {
 		runtime.GC()

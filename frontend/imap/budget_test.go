@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
@@ -19,15 +20,15 @@ import (
 func newBusyKit(t *testing.T) *kit {
 	k := newKit(t, nil)
 	busy := fairshare.Machine{Cores: 1, CountRunnable: func() int { return 2 }}
-	k.srv.Fair = fairshare.New(busy, t.Context().Done(), slog.New(slog.DiscardHandler))
-	k.stack.Feed.Observe(k.srv.Fair.RecordChange)
+	k.srv.conns.Fair = fairshare.New(busy, t.Context().Done(), slog.New(slog.DiscardHandler))
+	k.stack.Feed.Observe(k.srv.conns.Fair.RecordChange)
 	return k
 }
 
 // reportOtherAccounts lets the scheduler see so many small changes of others that they claim the node.
 func (k *kit) reportOtherAccounts() {
 	for id := range mailstore.AccountID(30) {
-		k.srv.Fair.RecordChange(&mailstore.Event{Account: 1000 + id})
+		k.srv.conns.Fair.RecordChange(&mailstore.Event{Account: 1000 + id})
 	}
 }
 
@@ -68,7 +69,7 @@ func TestAllChangesWaitForTheLog(t *testing.T) {
 	} {
 		k := newKit(t, nil)
 		idle := fairshare.Machine{Cores: 8, CountRunnable: func() int { return 1 }}
-		k.srv.Fair = fairshare.New(idle, t.Context().Done(), slog.New(slog.DiscardHandler))
+		k.srv.conns.Fair = fairshare.New(idle, t.Context().Done(), slog.New(slog.DiscardHandler))
 		alice := k.login("alice")
 		alice.fill("INBOX", 1)
 		alice.ok("SELECT INBOX")
@@ -90,14 +91,14 @@ func (k *kit) crowdLog(ctx context.Context) {
 	defer tick.Stop()
 	for ctx.Err() == nil && k.srv.Stats().Delayed == 0 {
 		k.reportOtherAccounts()
-		k.srv.Fair.RecordChange(&mailstore.Event{Account: k.alice, Rows: 3000})
+		k.srv.conns.Fair.RecordChange(&mailstore.Event{Account: k.alice, Rows: 3000})
 		<-tick.C
 	}
 }
 
 // A session that holds an oversize message blocks only its own account.
 func TestOversizeIsPerAccount(t *testing.T) {
-	srv := New(Config{})
+	srv := New(Config{Conns: session.New(256, slog.New(slog.DiscardHandler))})
 	var sessions [3]clientSession
 	for i := range sessions {
 		sessions[i].srv = srv

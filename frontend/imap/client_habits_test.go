@@ -66,7 +66,7 @@ func TestLogoutMakesRoom(t *testing.T) {
 			said <- tagged
 		}}
 	}
-	k.serve(func(c *Config) { c.Limits.ConnectionsPerAccount = 1 }, false)
+	k.serve(func(c *Config) { c.Conns.SetAccountLimit(1) }, false)
 	k.login("alice").ok("LOGOUT")
 	if s := <-said; !strings.HasPrefix(s, "OK ") {
 		t.Errorf("the next login: %s", s)

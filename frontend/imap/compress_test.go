@@ -240,7 +240,7 @@ func TestCompressShutdown(t *testing.T) {
 	c.compress()
 	c.send("i IDLE\r\n")
 	c.line()
-	k.srv.Kick(func(SessionInfo) bool { return true })
+	k.srv.conns.Kick(func(SessionInfo) bool { return true })
 	if s := c.line(); s != "* BYE Connection ended by an operator" {
 		t.Fatal(s)
 	}

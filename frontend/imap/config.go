@@ -1,16 +1,11 @@
 package imap
 
 import (
-	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"log/slog"
 	"time"
 
-	"altmail.se/altmail/frontend/brand"
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session"
-	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -21,22 +16,11 @@ type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 	Feed   *change.Feed
-	Auth   sasl.Authenticator
-	// Confirm, if set, rechecks a login once Kick can find its session
-	// (auth.Authenticator).
-	Confirm func(ctx context.Context, id sasl.Identity, at lookup.Instant) error
-	// FakeSecret derives the SCRAM salts of unknown users. It must be equal on all nodes
-	// (sasl.Options).
-	FakeSecret [32]byte
-	// Throttle may slow down or refuse attempts to log in; nil for none.
-	Throttle session.Throttle
-	// MailLog gets one line per login; nil for none.
-	MailLog *maillog.Log
+	// Conns and Logins are shared with the other protocols. The Shutdown of Conns says BYE to all clients.
+	Conns  *session.Registry
+	Logins *session.Logins
 	// TLS is for STARTTLS and for implicit TLS; nil for none.
 	TLS *tls.Config
-	// Certificate returns the certificate served for a name, for channel binding before
-	// TLS 1.3. Nil disables that binding.
-	Certificate func(serverName string) *x509.Certificate
 	// AllowPlaintext lets clients log in without TLS. For tests and the demo.
 	AllowPlaintext bool
 	// StaleReads opens mailboxes read-only when there is no quorum. Otherwise, SELECT needs a read
@@ -47,14 +31,10 @@ type Config struct {
 	SharingDomains []string
 	Logger         *slog.Logger
 	Limits         Limits
-	// Brand supplies the provider's links for refusals (session.Logins).
-	Brand brand.Source
 }
 
 // Limits bound what clients may use. A zero value means its default.
 type Limits struct {
-	// ConnectionsPerAccount limits the connections of one account. Default: 256.
-	ConnectionsPerAccount int
 	// MessagesPerCommand is what MESSAGELIMIT announces (RFC 9738). 0 means no limit.
 	MessagesPerCommand int
 	// Watched limits the mailboxes that a session is notified of. Default: 5000.
@@ -90,7 +70,6 @@ func (c *Config) setDefaults() {
 }
 
 func (l *Limits) setDefaults() {
-	setDefault(&l.ConnectionsPerAccount, 256)
 	setDefault(&l.Watched, 5000)
 	setDefault(&l.Names, 100_000)
 	setDefault(&l.MessageSize, 64<<20)

@@ -180,7 +180,7 @@ func TestRealLogin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k.serve(func(c *Config) { c.Auth = a }, false)
+	k.serve(func(c *Config) { c.Logins.Auth = a }, false)
 	c := k.dial()
 	c.line()
 	c.gets("LOGIN alice@example.org wrong", "NO [AUTHENTICATIONFAILED]")

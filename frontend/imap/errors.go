@@ -144,7 +144,7 @@ func (s *clientSession) chooseResponse(name string, err error) (goimap.StatusRes
 	if errors.As(err, &ref) {
 		return ref.Type, ref.Code, ref.Text
 	}
-	help := s.srv.Logins.FormatHelp(err)
+	help := s.srv.logins.FormatHelp(err)
 	var closed *mailstore.ClosedError
 	if errors.As(err, &closed) {
 		// Clients must show an ALERT to their user (RFC 9051 section 7.1).

@@ -136,7 +136,7 @@ func (s *clientSession) idleUntilInput(input <-chan struct{}, timeout, keepalive
 			}
 		case <-timeout:
 			return errIdleOver
-		case <-s.srv.Closing():
+		case <-s.srv.conns.Closing():
 			return errShutdown
 		case <-s.ctx.Done():
 			return &connError{s.ctx.Err()}

@@ -18,7 +18,7 @@ func TestLockedMail(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Auth = a
+		c.Logins.Auth = a
 	})
 	const mail = "From: Bo <bo@example.org>\r\nSubject: sea chest\r\n\r\nunder the mat\r\n"
 	alice, bob := k.login("alice"), k.login("bob")

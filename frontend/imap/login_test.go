@@ -42,12 +42,12 @@ func TestLoginTakenBack(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				c.Auth = slowAuth{a, func() {
+				c.Logins.Auth = slowAuth{a, func() {
 					if err := change(k); err != nil {
 						t.Error(err)
 					}
 				}}
-				c.Confirm = a.Confirm
+				c.Logins.Confirm = a.Confirm
 			})
 			c := k.dial()
 			c.line()
@@ -67,7 +67,7 @@ func TestLoginTakenBack(t *testing.T) {
 
 // connections returns how many an account has.
 func (s *Server) connections(a mailstore.AccountID) int {
-	return len(slices.DeleteFunc(s.Sessions(), func(i SessionInfo) bool { return i.Account != a }))
+	return len(slices.DeleteFunc(s.conns.Sessions(), func(i SessionInfo) bool { return i.Account != a }))
 }
 
 // Every login leaves one line in the mail log, and an outage is not reported as a
@@ -82,7 +82,7 @@ func TestLoginLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Auth, c.Throttle, c.MailLog = a, auth.NewThrottle(nil), log
+		c.Logins.Auth, c.Logins.Throttle, c.Logins.MailLog = a, auth.NewThrottle(nil), log
 	}, false)
 	c := k.through("192.0.2.1")
 	c.line()

@@ -454,7 +454,7 @@ func (s *clientSession) notifyUntilInput(input <-chan struct{}, timeout <-chan t
 			}
 		case <-timeout:
 			return errIdleOver
-		case <-s.srv.Closing():
+		case <-s.srv.conns.Closing():
 			return errShutdown
 		case <-s.ctx.Done():
 			return &connError{s.ctx.Err()}

@@ -15,7 +15,7 @@ func TestNotifyEnds(t *testing.T) {
 	k := newKit(t, nil)
 	c := k.login("alice")
 	c.ok("NOTIFY SET (INBOXES (MessageNew MessageExpunge))")
-	if n := k.srv.Kick(func(i SessionInfo) bool { return i.Account == k.alice }); n != 1 {
+	if n := k.srv.conns.Kick(func(i SessionInfo) bool { return i.Account == k.alice }); n != 1 {
 		t.Fatal(n)
 	}
 	c.closed("* BYE Connection ended by an operator")
@@ -24,7 +24,7 @@ func TestNotifyEnds(t *testing.T) {
 	c.ok("NOTIFY SET (INBOXES (MessageNew MessageExpunge))")
 	ctx, cancel := context.WithTimeout(context.Background(), clientWait)
 	defer cancel()
-	if err := k.srv.Shutdown(ctx); err != nil {
+	if err := k.srv.conns.Shutdown(ctx); err != nil {
 		t.Fatal(err)
 	}
 	c.closed("* BYE [UNAVAILABLE] Server is shutting down, connect again")

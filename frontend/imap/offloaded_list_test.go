@@ -140,7 +140,7 @@ func TestListsOfLockedMailNeedNoBucket(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Auth = a
+		c.Logins.Auth = a
 	})
 	keyless := k.login("alice")
 	keyless.appendListedMail()

@@ -129,9 +129,9 @@ func TestLoginReadIndexes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.Confirm, c.Auth = a.Confirm, slowAuth{a, func() {
+			c.Logins.Confirm, c.Logins.Auth = a.Confirm, slowAuth{a, func() {
 				if kick {
-					k.srv.Kick(func(i SessionInfo) bool { return i.Account == k.alice })
+					k.srv.conns.Kick(func(i SessionInfo) bool { return i.Account == k.alice })
 				}
 			}}
 		})
@@ -401,7 +401,7 @@ func TestPipelineMatchesOneByOne(t *testing.T) {
 // connection after any tagged response and resynchronizes.
 func TestPipelineAmongOthers(t *testing.T) {
 	t.Parallel()
-	k := newKit(t, func(c *Config) { c.Limits.ConnectionsPerAccount = 10_000 })
+	k := newKit(t, func(c *Config) { c.Conns.SetAccountLimit(10_000) })
 	g, boxes := k.mailGroup(), 0
 	rapid.Check(t, func(rt *rapid.T) {
 		boxes++

@@ -22,9 +22,8 @@ var ErrClosed = session.ErrClosed
 
 // Server serves IMAP on any number of listeners.
 type Server struct {
-	// Registry and Logins also serve POP3 and ManageSieve. Shutdown says BYE to all clients.
-	*session.Registry
-	Logins *session.Logins
+	conns  *session.Registry
+	logins *session.Logins
 
 	cfg    atomic.Pointer[Config]
 	log    *slog.Logger
@@ -63,10 +62,12 @@ type Stats struct {
 	Delayed                        time.Duration // imposed on accounts over their share
 }
 
-// New returns a server. Lookup, Commit, Feed and Auth have to be set.
+// New returns a server. Lookup, Commit, Feed, Conns and Logins have to be set.
 func New(cfg Config) *Server {
 	cfg.setDefaults()
 	s := &Server{
+		conns:    cfg.Conns,
+		logins:   cfg.Logins,
 		log:      cfg.Logger,
 		sorting:  semaphore.NewWeighted(maxSorting),
 		ahead:    newAhead(),
@@ -78,21 +79,6 @@ func New(cfg Config) *Server {
 	}
 	s.memory = membudget.NewBudget(cfg.Limits.AppendMemory, s.log.With("service", "imap"))
 	s.cfg.Store(&cfg)
-	s.Registry = session.New(cfg.Limits.ConnectionsPerAccount, s.log)
-	s.Logins = &session.Logins{
-		Lookup:      cfg.Lookup,
-		Auth:        cfg.Auth,
-		FakeSecret:  cfg.FakeSecret,
-		Confirm:     cfg.Confirm,
-		Throttle:    cfg.Throttle,
-		MailLog:     cfg.MailLog,
-		Certificate: cfg.Certificate,
-		Timeout:     cfg.Limits.Quorum,
-		Brand:       cfg.Brand,
-	}
-	if cfg.Feed != nil {
-		cfg.Feed.Observe(s.Fair.RecordChange)
-	}
 	return s
 }
 
@@ -101,7 +87,6 @@ func New(cfg Config) *Server {
 func (s *Server) Reconfigure(cfg Config) {
 	cfg.setDefaults()
 	s.cfg.Store(&cfg)
-	s.SetAccountLimit(cfg.Limits.ConnectionsPerAccount)
 }
 
 func (s *Server) config() *Config { return s.cfg.Load() }
@@ -128,7 +113,7 @@ func (s *Server) Stats() Stats {
 		Panics:          c.panics.Load(),
 		AppendedOctets:  c.appended.Load(),
 		SentOctets:      c.fetched.Load(),
-		Delayed:         s.Fair.Delayed(),
+		Delayed:         s.conns.Fair.Delayed(),
 	}
 }
 
@@ -154,7 +139,7 @@ func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 		}
 		return FormatRefusal(why)
 	}
-	return s.Registry.Serve(l, session.Protocol{Name: "imap", Run: run, Refusal: refusal})
+	return s.conns.Serve(l, session.Protocol{Name: "imap", Run: run, Refusal: refusal})
 }
 
 // FormatRefusal returns the line that turns a client away; see admission.Service.
@@ -185,7 +170,7 @@ func (s *Server) attachBudgets(sess *clientSession, a mailstore.AccountID) {
 	u.sessions++
 	sess.with = a
 	sess.usage = u
-	sess.budget = s.Fair.Join(a)
+	sess.budget = s.conns.Fair.Join(a)
 }
 
 // detachBudgets undoes attachBudgets.

@@ -291,7 +291,7 @@ func TestShutdown(t *testing.T) {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), clientWait)
 		defer cancel()
-		done <- k.srv.Shutdown(ctx)
+		done <- k.srv.conns.Shutdown(ctx)
 	}()
 	for _, c := range []*client{waiting, idling, half, fresh} {
 		c.closed("* BYE [UNAVAILABLE] Server is shutting down")
@@ -310,10 +310,10 @@ func TestShutdown(t *testing.T) {
 func TestKick(t *testing.T) {
 	k := newKit(t, nil)
 	a, b := k.login("alice"), k.login("bob")
-	if ss := k.srv.Sessions(); len(ss) != 2 || ss[0].Account != k.alice || ss[0].TLS || ss[0].Idle {
+	if ss := k.srv.conns.Sessions(); len(ss) != 2 || ss[0].Account != k.alice || ss[0].TLS || ss[0].Idle {
 		t.Fatal(ss)
 	}
-	if n := k.srv.Kick(func(s SessionInfo) bool { return s.Account == k.alice }); n != 1 {
+	if n := k.srv.conns.Kick(func(s SessionInfo) bool { return s.Account == k.alice }); n != 1 {
 		t.Fatal(n)
 	}
 	a.closed("* BYE Connection ended by an operator")
@@ -325,7 +325,7 @@ func TestConnectionLimits(t *testing.T) {
 	k.listen = func(l net.Listener) net.Listener {
 		return admissiontest.NewGate(4, 4).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
 	}
-	k.serve(func(c *Config) { c.Limits.ConnectionsPerAccount = 2 }, false)
+	k.serve(func(c *Config) { c.Conns.SetAccountLimit(2) }, false)
 	first := k.login("alice")
 	k.login("alice")
 	c := k.dial()
@@ -417,7 +417,7 @@ func TestSearchEndsWithItsClient(t *testing.T) {
 // The throttle sees each attempt and its result.
 func TestThrottle(t *testing.T) {
 	th := &testThrottle{}
-	k := newKit(t, func(c *Config) { c.Throttle = th })
+	k := newKit(t, func(c *Config) { c.Logins.Throttle = th })
 	c := k.dial()
 	c.line()
 	c.gets("LOGIN alice@example.org wrong", "NO [AUTHENTICATIONFAILED]")
@@ -446,7 +446,7 @@ func TestShutdownEndsPause(t *testing.T) {
 	slowtest.SkipUnlessEnabled(t)
 	th := auth.NewThrottle(nil)
 	k := newKit(t, nil)
-	behind(k, func(c *Config) { c.Throttle = th; c.Limits.BadLogins = 100 }, false)
+	behind(k, func(c *Config) { c.Logins.Throttle = th; c.Limits.BadLogins = 100 }, false)
 	c := k.through("192.0.2.1")
 	c.line()
 	// The pauses are 200, 400 and 800 ms, and then 1.6 s.
@@ -456,7 +456,7 @@ func TestShutdownEndsPause(t *testing.T) {
 	c.send("a LOGIN alice@example.org secret\r\n")
 	eventually(t, "no pause", func() bool { return th.Stats().Delayed == 4 })
 	begin := time.Now()
-	if err := k.srv.Shutdown(context.Background()); err != nil {
+	if err := k.srv.conns.Shutdown(context.Background()); err != nil {
 		t.Error(err)
 	}
 	c.closed("* BYE [UNAVAILABLE] Server is shutting down")

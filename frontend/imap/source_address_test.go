@@ -53,11 +53,11 @@ func (p *places) Try(_ context.Context, remote net.Addr, _ sasl.Claim, check aut
 func TestProxied(t *testing.T) {
 	p := &places{}
 	k := newKit(t, nil)
-	behind(k, func(c *Config) { c.Throttle = p }, false)
+	behind(k, func(c *Config) { c.Logins.Throttle = p }, false)
 	c := k.through("192.0.2.1")
 	c.line()
 	c.ok("LOGIN alice@example.org secret")
-	if ss := k.srv.Sessions(); len(ss) != 1 || ss[0].Remote != "192.0.2.1:4711" {
+	if ss := k.srv.conns.Sessions(); len(ss) != 1 || ss[0].Remote != "192.0.2.1:4711" {
 		t.Errorf("%+v", ss)
 	}
 	if fmt.Sprint(p.asked) != "[192.0.2.1:4711]" {
@@ -71,7 +71,7 @@ func TestProxied(t *testing.T) {
 	d.conn, d.r = secure, newReader(secure)
 	d.line()
 	d.ok("LOGIN alice@example.org secret")
-	if ss := k.srv.Sessions(); len(ss) != 1 || ss[0].Remote != "192.0.2.2:4711" || !ss[0].TLS {
+	if ss := k.srv.conns.Sessions(); len(ss) != 1 || ss[0].Remote != "192.0.2.2:4711" || !ss[0].TLS {
 		t.Errorf("%+v", ss)
 	}
 }

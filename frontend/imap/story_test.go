@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -21,6 +22,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
@@ -94,7 +96,10 @@ func newKitWith(t testing.TB, opts storetest.Options, set func(*Config)) *kit {
 
 func (k *kit) serve(set func(*Config), implicitTLS bool) {
 	k.t.Helper()
-	cfg := Config{Lookup: k.stack.Lookup, Commit: k.stack.Commit, Feed: k.stack.Feed, Auth: k.auth, AllowPlaintext: true}
+	cfg := Config{Lookup: k.stack.Lookup, Commit: k.stack.Commit, Feed: k.stack.Feed, AllowPlaintext: true}
+	cfg.Conns = session.New(256, slog.New(slog.DiscardHandler))
+	cfg.Logins = &session.Logins{Lookup: k.stack.Lookup, Auth: k.auth, Timeout: 5 * time.Second}
+	cfg.Feed.Observe(cfg.Conns.Fair.RecordChange)
 	cfg.SharingDomains = []string{"example.org"}
 	if set != nil {
 		set(&cfg)
@@ -114,7 +119,7 @@ func (k *kit) serve(set func(*Config), implicitTLS bool) {
 	k.t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if err := srv.Shutdown(ctx); err != nil {
+		if err := srv.conns.Shutdown(ctx); err != nil {
 			k.t.Error(err)
 		}
 		if err := <-done; !errors.Is(err, ErrClosed) {
@@ -509,7 +514,7 @@ func serverOption(t *testing.T, opt string) func(*Config) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return func(c *Config) { c.Limits.ConnectionsPerAccount = n }
+		return func(c *Config) { c.Conns.SetAccountLimit(n) }
 	}
 	t.Fatalf("no server option %q", opt)
 	return nil

@@ -61,7 +61,7 @@ func (n *Node) createRules() error {
 	})
 	n.access = access.New(n.provision, n.auth, n.clusterTime)
 	n.billing = billing.New(n.provision, n.clock.now)
-	n.exporter = export.New(n.provision, n.access, n.imap.Fair)
+	n.exporter = export.New(n.provision, n.access, n.conns.Fair)
 	n.sweeper = sweep.New(n.provision, n.billing)
 	n.commit.OnGrant = n.access.AnnounceGrants
 	n.commit.OnMail = n.access.ReleaseNotice

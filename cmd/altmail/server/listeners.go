@@ -52,6 +52,11 @@ func (n *Node) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTime)
 	defer cancel()
 	var wg sync.WaitGroup
+	wg.Go(func() {
+		if err := n.conns.Shutdown(ctx); err != nil {
+			n.log.Info("IMAP, POP3 or ManageSieve clients were cut off", "err", err)
+		}
+	})
 	for _, l := range n.listeners {
 		if l.shutdown == nil {
 			continue

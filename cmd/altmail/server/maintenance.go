@@ -18,7 +18,7 @@ type maintenance struct {
 
 func (n *Node) createMaintenance() error {
 	n.indexer = search.NewIndexer(n.search, n.lookup.Indexed(fulltext.Extract), search.IndexerOptions{
-		Yield: n.imap.Fair.JoinBackground().Work,
+		Yield: n.conns.Fair.JoinBackground().Work,
 	})
 	n.settings.Follow(func(cfg *config.Config) error {
 		// Deleted data is found and removed within a quarter of erase_within. The file key

@@ -111,6 +111,7 @@ func (n *Node) assemble(mailLog io.Writer) error {
 		n.createKeyServices,
 		n.createCertificates,
 		func() error { return n.createLogins(mailLog) },
+		n.createSessions,
 		n.createIMAP,
 		n.createSender,
 		n.createPolicy,

@@ -104,7 +104,7 @@ func (n *Node) createSender() error {
 		Host:     n.cfg.Host(),
 		Version:  Release(),
 		MailLog:  n.mailLog,
-		Fair:     n.imap.Fair,
+		Fair:     n.conns.Fair,
 	})
 	s.ctx, s.cancel = context.WithCancel(n.ctx)
 	n.settings.Follow(s.applySettings)

@@ -35,6 +35,10 @@ type logins struct {
 	mailLog     *maillog.Log
 	// indexKey is the cluster's key for pseudonyms and other keyed hashes.
 	indexKey []byte
+
+	conns         *session.Registry // of this node
+	clients       *session.Cluster  // the connections of all nodes
+	sessionLogins *session.Logins
 }
 
 // protocols has the servers that clients connect to.
@@ -47,7 +51,6 @@ type protocols struct {
 	imap      *imap.Server
 	pop3      *pop3.Server
 	web       *web.Server
-	clients   *session.Cluster
 }
 
 // createLogins creates the limits on connections, the check of passwords and the mail log.
@@ -79,35 +82,55 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 	return nil
 }
 
-// createIMAP creates the IMAP server. It comes before the other protocols, because they share its
-// registry of connections and its division of CPU time.
-func (n *Node) createIMAP() error {
+// loginTimeout bounds each step of a login that needs a majority.
+const loginTimeout = 5 * time.Second
+
+// createSessions creates the registry of connections, which also divides the CPU time, and the
+// login procedure of IMAP, POP3 and ManageSieve.
+func (n *Node) createSessions() error {
 	n.mailTLS = n.cert.TLSConfig()
-	fixed := imap.Config{
-		Brand:       n.describeBrand,
+	n.conns = session.New(n.currentConfig().Limits.SessionsPerAccount, n.log)
+	n.feed.Observe(n.conns.Fair.RecordChange)
+	n.settings.Follow(func(cfg *config.Config) error {
+		n.conns.SetAccountLimit(cfg.Limits.SessionsPerAccount)
+		return nil
+	})
+	n.sessionLogins = &session.Logins{
 		Lookup:      n.lookup,
-		Commit:      n.commit,
-		Feed:        n.feed,
 		Auth:        n.auth,
-		Confirm:     n.auth.Confirm,
 		FakeSecret:  n.sasl.FakeSecret,
-		Certificate: n.cert.FindLeaf,
+		Confirm:     n.auth.Confirm,
 		Throttle:    n.throttle,
 		MailLog:     n.mailLog,
-		TLS:         n.mailTLS,
-		Logger:      n.log,
+		Counts:      &n.loginCounts,
+		Certificate: n.cert.FindLeaf,
+		Timeout:     loginTimeout,
+		Brand:       n.describeBrand,
+	}
+	n.clients = session.NewCluster(session.ClusterConfig{
+		Self:    n.port.Self(),
+		Server:  n.conns,
+		Peers:   n.port,
+		Members: n.listOtherNodes,
+	})
+	return nil
+}
+
+// createIMAP creates the IMAP server.
+func (n *Node) createIMAP() error {
+	fixed := imap.Config{
+		Lookup: n.lookup,
+		Commit: n.commit,
+		Feed:   n.feed,
+		Conns:  n.conns,
+		Logins: n.sessionLogins,
+		TLS:    n.mailTLS,
+		Logger: n.log,
 	}
 	n.imap = imap.New(addIMAPSettings(fixed, n.currentConfig()))
-	n.imap.Logins.Counts = &n.loginCounts
 	n.settings.Follow(func(cfg *config.Config) error {
 		n.imap.Reconfigure(addIMAPSettings(fixed, cfg))
 		return nil
-	})
-	n.clients = session.NewCluster(session.ClusterConfig{
-		Self:    n.port.Self(),
-		Server:  n.imap,
-		Peers:   n.port,
-		Members: n.listOtherNodes,
 	})
 	return nil
 }
@@ -182,7 +205,7 @@ func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outb
 		MailLog:     n.mailLog,
 		Outbound:    outbound,
 		Sieve:       n.sender.sieve,
-		Fair:        n.imap.Fair,
+		Fair:        n.conns.Fair,
 		Reserve:     n.commit.CheckReserve,
 		LocalDomain: n.lookup.LocalDomain,
 		MemberHost:  n.isMemberHost,
@@ -219,12 +242,11 @@ func (n *Node) newSMTPDirectory() smtp.Directory {
 
 func (n *Node) addIMAPListeners() {
 	n.listeners = append(n.listeners, listener{
-		name:     "imap",
-		addrs:    n.cfg.IMAP.Listen,
-		serve:    func(l net.Listener) error { return n.imap.Serve(l, false) },
-		refusal:  imap.FormatRefusal,
-		shutdown: n.imap.Shutdown,
-		metrics:  imapMetrics(n.imap),
+		name:    "imap",
+		addrs:   n.cfg.IMAP.Listen,
+		serve:   func(l net.Listener) error { return n.imap.Serve(l, false) },
+		refusal: imap.FormatRefusal,
+		metrics: imapMetrics(n.imap),
 	}, listener{
 		name:  "imaps",
 		addrs: n.cfg.IMAPS.Listen,
@@ -232,12 +254,11 @@ func (n *Node) addIMAPListeners() {
 	})
 }
 
-// addPOP3Listeners adds rows without a shutdown: the connections are in the registry of the IMAP
-// server, whose Shutdown ends them.
+// addPOP3Listeners adds rows without a shutdown: the connections are in the node's registry.
 func (n *Node) addPOP3Listeners() {
 	n.pop3 = pop3.New(pop3.Config{
-		Conns:          n.imap.Registry,
-		Logins:         n.imap.Logins,
+		Conns:          n.conns,
+		Logins:         n.sessionLogins,
 		Commit:         n.commit,
 		TLS:            n.mailTLS,
 		AllowPlaintext: n.allowsPlaintext,
@@ -259,8 +280,8 @@ func (n *Node) addPOP3Listeners() {
 // addManageSieveListener adds a row without a shutdown, like addPOP3Listeners.
 func (n *Node) addManageSieveListener() {
 	s := managesieve.New(managesieve.Config{
-		Conns:          n.imap.Registry,
-		Logins:         n.imap.Logins,
+		Conns:          n.conns,
+		Logins:         n.sessionLogins,
 		Commit:         n.commit,
 		TLS:            n.cert.TLSConfig(),
 		AllowPlaintext: n.allowsPlaintext,
@@ -321,11 +342,10 @@ func addIMAPSettings(c imap.Config, cfg *config.Config) imap.Config {
 	c.StaleReads = cfg.StaleReads
 	c.SharingDomains = cfg.Limits.SharingDomains
 	c.Limits = imap.Limits{
-		StillHere:             time.Duration(cfg.KeepAlive.Interval),
-		ConnectionsPerAccount: cfg.Limits.SessionsPerAccount,
-		MessagesPerCommand:    cfg.Limits.MessagesPerCommand,
-		MessageSize:           int64(cfg.Limits.MessageSize),
-		AppendMemory:          int64(cfg.Limits.MemoryInFlight),
+		StillHere:          time.Duration(cfg.KeepAlive.Interval),
+		MessagesPerCommand: cfg.Limits.MessagesPerCommand,
+		MessageSize:        int64(cfg.Limits.MessageSize),
+		AppendMemory:       int64(cfg.Limits.MemoryInFlight),
 	}
 	return c
 }

@@ -99,7 +99,7 @@ func (n *Node) startTasks() {
 	n.runTask(n.offload.Run)
 	n.runTask(n.trace.Run)
 	n.runTask(n.recorder.Run)
-	n.runTask(func(ctx context.Context) { n.imap.Registry.WatchRevoked(ctx, n.lookup) })
+	n.runTask(func(ctx context.Context) { n.conns.WatchRevoked(ctx, n.lookup) })
 	n.bg.Go(n.renewCertificate)
 	n.bg.Go(n.reloadCertificate)
 	n.runTask(n.acme.Run)
