@@ -267,7 +267,7 @@ func hasContentType(p *message.Part, types []string) bool {
 func (r *run) extractText(n *node) {
 	s := ""
 	if p := &r.index().Parts[r.part]; p.Kind == message.Leaf && isText(p) {
-		s = truncateText(r.convertPart(r.part, formRead), maxValue)
+		s = message.TruncateText(r.convertPart(r.part, formRead), maxValue)
 	}
 	r.spendBudget(len(s))
 	if a := n.tag("first"); a != nil {

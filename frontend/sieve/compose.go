@@ -3,7 +3,6 @@ package sieve
 import (
 	"bytes"
 	"crypto/rand"
-	"mime/quotedprintable"
 	"net/mail"
 	"net/url"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/notice"
 )
 
 const (
@@ -33,7 +33,7 @@ func ComposeNotice(p brand.Provider, domain, to, subject, text string, now time.
 // composeText returns an automatic plain-text message. fields are further header fields, each
 // with its CRLF.
 func composeText(from, to, subject, fields, text string, now time.Time) []byte {
-	return append(replyHeader(from, to, subject, fields, now), plainText(text)...)
+	return append(replyHeader(from, to, subject, fields, now), notice.FormatText(text)...)
 }
 
 func replyHeader(from, to, subject, fields string, now time.Time) []byte {
@@ -42,27 +42,13 @@ func replyHeader(from, to, subject, fields string, now time.Time) []byte {
 	if domain == "" {
 		domain = "invalid"
 	}
-	return []byte(formatField("From", from) +
-		formatField("To", to) +
-		textField("Subject", truncateText(subject, maxSubject)) +
-		formatField("Date", now.Format(time.RFC1123Z)) +
-		formatField("Message-ID", "<"+rand.Text()+"@"+domain+">") +
+	return []byte(message.FormatField("From", from) +
+		message.FormatField("To", to) +
+		message.FormatTextField("Subject", message.TruncateText(subject, maxSubject)) +
+		message.FormatField("Date", now.Format(time.RFC1123Z)) +
+		message.FormatField("Message-ID", "<"+rand.Text()+"@"+domain+">") +
 		fields +
 		"MIME-Version: 1.0\r\n")
-}
-
-// plainText returns the MIME fields and the body for a text.
-func plainText(text string) []byte {
-	b := bytes.NewBufferString("Content-Type: text/plain; charset=utf-8\r\n" +
-		"Content-Transfer-Encoding: quoted-printable\r\n\r\n")
-	if !strings.HasSuffix(text, "\n") {
-		text += "\r\n"
-	}
-	// Writes to a bytes.Buffer cannot fail.
-	w := quotedprintable.NewWriter(b)
-	_, _ = w.Write([]byte(strings.ToValidUTF8(text, "\uFFFD")))
-	_ = w.Close()
-	return b.Bytes()
 }
 
 // vacationEntity returns the reason of vacation :mime, with only its MIME fields (RFC 5230
@@ -100,7 +86,7 @@ func (r *run) replyAuthor(n *node, otherwise string) (address, value string) {
 		address = choose(otherwise)
 	}
 	address = message.EncodeDomain(address)
-	name = truncateText(oneLine(name), 200)
+	name = message.TruncateText(message.FlattenText(name), 200)
 	if name == "" {
 		return address, "<" + address + ">"
 	}
@@ -255,7 +241,7 @@ func (r *run) threadFields() string {
 		return ""
 	}
 	references := append(ids("references"), own[0])
-	return formatField("In-Reply-To", own[0]) + formatField("References", strings.Join(references, " "))
+	return message.FormatField("In-Reply-To", own[0]) + message.FormatField("References", strings.Join(references, " "))
 }
 
 // VacationMark begins the script that turns on an account's vacation reply and then includes the
@@ -358,7 +344,7 @@ func (r *run) composeReply(n *node, own, to string) (author string, raw []byte) 
 	if n.hasTag("mime") {
 		return author, append(header, r.vacationEntity(reason)...)
 	}
-	return author, append(header, plainText(reason)...)
+	return author, append(header, notice.FormatText(reason)...)
 }
 
 // mailto is a notification method (RFC 5436, RFC 6068). Its other fields are ignored.
@@ -493,14 +479,14 @@ func (r *run) notify(n *node) {
 		subject = r.firstFieldValue("subject")
 	}
 	if text == "" {
-		text = "A new message has arrived.\r\n\r\nFrom: " + truncateText(oneLine(r.firstFieldValue("from")), maxSubject) +
-			"\r\nSubject: " + truncateText(oneLine(r.firstFieldValue("subject")), maxSubject)
+		text = "A new message has arrived.\r\n\r\nFrom: " + message.TruncateText(message.FlattenText(r.firstFieldValue("from")), maxSubject) +
+			"\r\nSubject: " + message.TruncateText(message.FlattenText(r.firstFieldValue("subject")), maxSubject)
 	}
 	var from string
 	m.From, from = r.replyAuthor(n, r.To)
-	fields := formatField("Auto-Submitted", `auto-notified; owner-email="`+escapeSpecials(m.From, `"\`)+`"`)
+	fields := message.FormatField("Auto-Submitted", `auto-notified; owner-email="`+escapeSpecials(m.From, `"\`)+`"`)
 	if importance := importances[r.tagValue(n, "importance")]; importance != "" {
-		fields += formatField("Importance", importance)
+		fields += message.FormatField("Importance", importance)
 	}
 	m.Raw = composeText(from, "<"+strings.Join(m.To, ">, <")+">", subject, fields, text, r.Now)
 	r.addOutgoing(n, m)

@@ -3,7 +3,6 @@ package sieve
 import (
 	"bytes"
 	"iter"
-	"mime"
 	"slices"
 	"strings"
 
@@ -328,43 +327,6 @@ func checkEdit(c *compiler, n *node) {
 	}
 }
 
-// oneLine replaces line ends and other control characters.
-func oneLine(s string) string {
-	s = strings.NewReplacer("\r\n ", " ", "\r\n\t", " ", "\r\n", " ").Replace(strings.ToValidUTF8(s, "\uFFFD"))
-	return strings.TrimSpace(strings.Map(func(c rune) rune {
-		if isControl(c) && c != '\t' {
-			return ' '
-		}
-		return c
-	}, s))
-}
-
-// formatField formats a field whose value is one encoded line, and folds it at spaces.
-func formatField(name, value string) string {
-	var b strings.Builder
-	b.WriteString(name + ":")
-	width := b.Len()
-	for i, word := range strings.Split(value, " ") {
-		if i > 0 && word != "" && width+len(word) > 75 {
-			b.WriteString("\r\n")
-			width = 0
-		}
-		b.WriteString(" " + word)
-		width += 1 + len(word)
-	}
-	return b.String() + "\r\n"
-}
-
-// textField formats an unstructured field (RFC 2047). Leading ASCII words stay readable.
-func textField(name, value string) string {
-	value = oneLine(value)
-	plain := 0
-	if i := strings.IndexFunc(value, func(c rune) bool { return c >= 0x80 }); i >= 0 {
-		plain = strings.LastIndexByte(value[:i], ' ') + 1
-	}
-	return formatField(name, value[:plain]+mime.BEncoding.Encode("utf-8", value[plain:]))
-}
-
 func (r *run) replaceFields(fields []message.Field, growth int) {
 	r.spendBudget(costItem * len(fields))
 	r.top = fields
@@ -384,7 +346,7 @@ func (r *run) addHeader(n *node) {
 		return
 	}
 	r.spendBudget(1000 + costKept*len(value))
-	raw := []byte(textField(name, value))
+	raw := []byte(message.FormatTextField(name, value))
 	for line := range bytes.Lines(raw) {
 		if len(line) > maxLine+2 {
 			r.fail("the value for the field %s has a word that is too long for a line", name)

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"altmail.se/altmail/frontend/message"
 )
 
 const (
@@ -310,7 +312,7 @@ func (r *run) setMatchVariables(value string, spans []int) {
 	for i := 0; i < min(len(spans), 2*maxCaptures); i += 2 {
 		s := ""
 		if spans[i] >= 0 {
-			s = truncateText(value[spans[i]:spans[i+1]], maxValue)
+			s = message.TruncateText(value[spans[i]:spans[i+1]], maxValue)
 		}
 		r.frame.matched = append(r.frame.matched, s)
 	}

@@ -4,6 +4,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"altmail.se/altmail/frontend/message"
 )
 
 const (
@@ -41,17 +43,6 @@ func shiftCase(s string, first, last byte) string {
 // lower and upper change ASCII letters only, so offsets stay valid.
 func lower(s string) string { return shiftCase(s, 'A', 'Z') }
 func upper(s string) string { return shiftCase(s, 'a', 'z') }
-
-// truncateText shortens s to at most n bytes without splitting a character.
-func truncateText(s string, n int) string {
-	if len(s) <= n {
-		return s
-	}
-	for back := 0; back < utf8.UTFMax-1 && n > 0 && !utf8.RuneStart(s[n]); back++ {
-		n--
-	}
-	return s[:n]
-}
 
 // splitAtReferences splits s at each "${...}" that accept recognizes. The result alternates literal
 // text and what accept returned. It is nil if accept recognized nothing.
@@ -170,7 +161,7 @@ func (r *run) setVariable(name, value string) {
 	if *m == nil {
 		*m = map[string]string{}
 	}
-	(*m)[key] = strings.Clone(truncateText(value, maxValue))
+	(*m)[key] = strings.Clone(message.TruncateText(value, maxValue))
 	if len(*m) > maxVariables {
 		r.fail("more than %d variables", maxVariables)
 	}
