@@ -6,14 +6,13 @@ import (
 	"slices"
 
 	mime "altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // lossText ends the header of a loss notice, and is its body.
-const lossText = "Auto-Submitted: auto-generated\r\n" +
-	"MIME-Version: 1.0\r\n" +
-	"Content-Type: text/plain; charset=utf-8\r\n" +
+const lossText = "Content-Type: text/plain; charset=utf-8\r\n" +
 	"Content-Transfer-Encoding: 8bit\r\n" +
 	"\r\n" +
 	"This text is from your mail provider, not from the sender.\r\n" +
@@ -29,18 +28,18 @@ func (s *clientSession) sendLossNotice(w *dotWriter, c *lookup.Content) error {
 	if err != nil {
 		return errors.Join(mailstore.ErrDamaged, err)
 	}
-	notice := slices.Clone(c.Prefix)
+	var header notice.Header
 	for _, name := range []string{"Date", "From", "To", "Subject"} {
 		// The summary lacks fields that are very long.
 		fields, kept := summary.AppendFields(nil, []string{name})
 		if kept {
-			notice = append(notice, bytes.TrimSuffix(fields, []byte("\r\n"))...)
+			header.Fields += string(bytes.TrimSuffix(fields, []byte("\r\n")))
 		}
 	}
-	notice = append(notice, lossText...)
-	notice = append(notice, s.cfg.Logins.Brand.ReadProvider().FormatFooter()...)
-	s.writeLine("+OK %d octets", len(notice))
-	_, err = w.Write(notice)
+	raw := slices.Concat(c.Prefix, header.Format(), []byte(lossText))
+	raw = append(raw, s.cfg.Logins.Brand.ReadProvider().FormatFooter()...)
+	s.writeLine("+OK %d octets", len(raw))
+	_, err = w.Write(raw)
 	if err != nil && !errors.Is(err, errEnough) {
 		return err
 	}

@@ -16,8 +16,8 @@ import (
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/frontend/queue"
-	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -57,7 +57,7 @@ func (s *Notifier) composeNotice(fallback, to, subject, text string) (commit.Mes
 	now := s.Settings.FindWaitStart()
 	from := cmp.Or(s.Domains.DescribeProvider().Domain, fallback)
 	oneLine := strings.Join(strings.Fields(subject), " ")
-	return ingest.Message(sieve.ComposeNotice(s.Settings.DescribeBrand(), from, to, oneLine, text, now))
+	return ingest.Message(notice.Compose(s.Settings.DescribeBrand(), from, to, oneLine, text, now))
 }
 
 // NotifyUser puts a mail from the postmaster into an account's INBOX, whatever its quota, step
@@ -127,12 +127,12 @@ func (s *Notifier) NotifyOperator(ctx context.Context, id, subject, text string)
 // listNoticeTargets returns the addresses to which an account passes on a mail for its main address,
 // by forwarding or by Sieve. It fails if a notice cannot be sent to them. The targets of aliases are
 // left out, because they may be other people, who must not learn the alias's owner.
-func (s *Notifier) listNoticeTargets(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
+func (s *Notifier) listNoticeTargets(ctx context.Context, a *lookup.Account, m *commit.Message) ([]string, error) {
 	forwards, err := a.Forwards(a.Address())
 	if err != nil {
 		return nil, err
 	}
-	redirects, err := s.Sieve.ListNoticeRedirects(ctx, a, notice, s.Settings.readWallClock())
+	redirects, err := s.Sieve.ListNoticeRedirects(ctx, a, m, s.Settings.readWallClock())
 	if err != nil {
 		return nil, fmt.Errorf("run the Sieve script: %w", err)
 	}

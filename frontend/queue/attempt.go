@@ -343,7 +343,7 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 	waits := f.Wait > 0
 	f.Delayed = waits && !e.Noticed && r.config().DelayNotice > 0 && age >= r.config().DelayNotice
 
-	n := notice{
+	n := senderNotice{
 		host:     r.config().Host,
 		provider: r.config().Brand.ReadProvider(),
 		entry:    e,

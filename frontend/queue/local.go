@@ -60,7 +60,7 @@ func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
 
 // returnRedirected gives the account a message that it redirected without keeping a copy. A
 // notice holds only the start of a message, so the rest would be lost.
-func (n *notice) returnRedirected(ctx context.Context) (*commit.Message, error) {
+func (n *senderNotice) returnRedirected(ctx context.Context) (*commit.Message, error) {
 	raw, err := appendMessage(ctx, n.entry, []byte("X-Redirect-Failed: "+n.failure+"\r\n"))
 	if err != nil {
 		return nil, err

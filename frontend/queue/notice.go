@@ -9,9 +9,9 @@ import (
 
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/frontend/queue/dsn"
 	"altmail.se/altmail/frontend/queue/smtpclient"
-	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -38,10 +38,10 @@ func (ev event) isRequested(notify []string) bool {
 	return slices.Contains(notify, ev.keyword)
 }
 
-// notice collects the recipients that an entry's account must hear about. The notice goes straight
+// senderNotice collects the recipients that an entry's account must hear about. The notice goes straight
 // into that account's INBOX, never to another server, because no bounce goes to the sender of
 // incoming mail (P11).
-type notice struct {
+type senderNotice struct {
 	host     string
 	provider brand.Provider
 	entry    *lookup.Entry
@@ -52,7 +52,7 @@ type notice struct {
 }
 
 // addRecipient includes a recipient, unless the sender has declined such notices.
-func (n *notice) addRecipient(i int, ev event, r *smtpclient.Result) {
+func (n *senderNotice) addRecipient(i int, ev event, r *smtpclient.Result) {
 	to := &n.entry.To[i]
 	if n.entry.Sole && ev == failed {
 		n.failure = "<" + to.Address + ">; status=" + r.Code
@@ -73,7 +73,7 @@ func (n *notice) addRecipient(i int, ev event, r *smtpclient.Result) {
 }
 
 // buildMessage returns the notice, or nil if it has no recipients.
-func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
+func (n *senderNotice) buildMessage(ctx context.Context) (*commit.Message, error) {
 	if n.failure != "" {
 		return n.returnRedirected(ctx)
 	}
@@ -135,7 +135,7 @@ func Bounce(ctx context.Context, w *commit.Writer, host string, p brand.Provider
 		Code:   "5.0.0",
 		Reply:  "the operator of the sending server stopped the delivery",
 	}
-	n := notice{host: host, provider: p, entry: e}
+	n := senderNotice{host: host, provider: p, entry: e}
 	f := &commit.Finished{}
 	for _, i := range pendingRecipients(e) {
 		n.addRecipient(i, failed, &result)
@@ -218,7 +218,7 @@ func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, what ale
 	if err != nil {
 		return err
 	}
-	raw := sieve.ComposeNotice(r.config().Brand.ReadProvider(), lookup.RecipientDomain(a.Address()),
+	raw := notice.Compose(r.config().Brand.ReadProvider(), lookup.RecipientDomain(a.Address()),
 		"<"+a.Address()+">", what.subject, what.text, time.Now())
 	return r.deliverNotice(ctx, id, raw)
 }

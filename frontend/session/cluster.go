@@ -42,7 +42,7 @@ func (f Filter) match(i Info) bool {
 	return f.ID == 0 || i.ID == f.ID
 }
 
-// Server holds this node's connections. The IMAP server implements it.
+// Server holds this node's connections. Registry implements it.
 type Server interface {
 	Sessions() []Info
 	Kick(match func(Info) bool) int

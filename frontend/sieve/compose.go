@@ -2,53 +2,31 @@ package sieve
 
 import (
 	"bytes"
-	"crypto/rand"
+	"cmp"
 	"net/mail"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/notice"
 )
 
 const (
-	maxSubject = 900
 	// maxReply bounds the text of a reply or notification.
 	maxReply = 256 << 10
 	// maxOwnChecks bounds the addresses of a header that the host is asked about.
 	maxOwnChecks = 100
 )
 
-// ComposeNotice returns a mail to a user from the postmaster of a domain. It has the provider's name
-// and footer. to is the value of the To field.
-func ComposeNotice(p brand.Provider, domain, to, subject, text string, now time.Time) []byte {
-	from := p.FormatFrom("Postmaster", "postmaster@"+domain)
-	text = strings.TrimRight(text, "\r\n") + "\r\n" + p.FormatFooter()
-	return composeText(from, to, subject, "Auto-Submitted: auto-generated\r\n", text, now)
-}
-
-// composeText returns an automatic plain-text message. fields are further header fields, each
-// with its CRLF.
-func composeText(from, to, subject, fields, text string, now time.Time) []byte {
-	return append(replyHeader(from, to, subject, fields, now), notice.FormatText(text)...)
-}
-
-func replyHeader(from, to, subject, fields string, now time.Time) []byte {
-	address, _ := parseAddress(from)
+// formatHeader completes and formats the header of a reply or notification.
+func (r *run) formatHeader(h notice.Header) []byte {
+	address, _ := parseAddress(h.From)
 	_, domain := splitAddress(address)
-	if domain == "" {
-		domain = "invalid"
-	}
-	return []byte(message.FormatField("From", from) +
-		message.FormatField("To", to) +
-		message.FormatTextField("Subject", message.TruncateText(subject, maxSubject)) +
-		message.FormatField("Date", now.Format(time.RFC1123Z)) +
-		message.FormatField("Message-ID", "<"+rand.Text()+"@"+domain+">") +
-		fields +
-		"MIME-Version: 1.0\r\n")
+	h.MessageID = notice.NewMessageID(cmp.Or(domain, "invalid"))
+	h.Date = r.Now
+	return h.Format()
 }
 
 // vacationEntity returns the reason of vacation :mime, with only its MIME fields (RFC 5230
@@ -337,9 +315,13 @@ func (r *run) composeReply(n *node, own, to string) (author string, raw []byte) 
 		subject = "Automated reply"
 	}
 	author, from := r.replyAuthor(n, own)
-	fields := r.threadFields() +
-		"Auto-Submitted: auto-replied\r\nX-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n"
-	header := replyHeader(from, "<"+message.EncodeDomain(to)+">", subject, fields, r.Now)
+	header := r.formatHeader(notice.Header{
+		From:          from,
+		To:            "<" + message.EncodeDomain(to) + ">",
+		Subject:       subject,
+		Fields:        r.threadFields() + "X-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n",
+		AutoSubmitted: notice.AutoReplied,
+	})
 	reason := r.expandArgument(&n.args[0])
 	if n.hasTag("mime") {
 		return author, append(header, r.vacationEntity(reason)...)
@@ -479,15 +461,20 @@ func (r *run) notify(n *node) {
 		subject = r.firstFieldValue("subject")
 	}
 	if text == "" {
-		text = "A new message has arrived.\r\n\r\nFrom: " + message.TruncateText(message.FlattenText(r.firstFieldValue("from")), maxSubject) +
-			"\r\nSubject: " + message.TruncateText(message.FlattenText(r.firstFieldValue("subject")), maxSubject)
+		text = "A new message has arrived.\r\n\r\nFrom: " + message.TruncateText(message.FlattenText(r.firstFieldValue("from")), notice.MaxSubject) +
+			"\r\nSubject: " + message.TruncateText(message.FlattenText(r.firstFieldValue("subject")), notice.MaxSubject)
 	}
 	var from string
 	m.From, from = r.replyAuthor(n, r.To)
-	fields := message.FormatField("Auto-Submitted", `auto-notified; owner-email="`+escapeSpecials(m.From, `"\`)+`"`)
-	if importance := importances[r.tagValue(n, "importance")]; importance != "" {
-		fields += message.FormatField("Importance", importance)
+	header := notice.Header{
+		From:          from,
+		To:            "<" + strings.Join(m.To, ">, <") + ">",
+		Subject:       subject,
+		AutoSubmitted: `auto-notified; owner-email="` + escapeSpecials(m.From, `"\`) + `"`,
 	}
-	m.Raw = composeText(from, "<"+strings.Join(m.To, ">, <")+">", subject, fields, text, r.Now)
+	if importance := importances[r.tagValue(n, "importance")]; importance != "" {
+		header.Fields = message.FormatField("Importance", importance)
+	}
+	m.Raw = append(r.formatHeader(header), notice.FormatText(text)...)
 	r.addOutgoing(n, m)
 }

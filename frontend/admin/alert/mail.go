@@ -5,12 +5,12 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
-	"mime"
 	"slices"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/notice"
 )
 
 // Mail is a message to the contact. The JSON names are frozen.
@@ -34,20 +34,20 @@ func (m *Mail) Format(domain, to string) []byte {
 	if strings.ContainsFunc(m.Body, func(r rune) bool { return r > '~' }) {
 		encoding = "8bit"
 	}
+	header := notice.Header{
+		From:      "altmail <postmaster@" + domain + ">",
+		To:        "<" + to + ">",
+		Subject:   "[" + domain + "] " + m.Subject,
+		Date:      time.Unix(m.Date, 0).UTC(),
+		MessageID: m.ID + "@" + domain,
+	}
 	text := strings.Join([]string{
-		"From: altmail <postmaster@" + domain + ">",
-		"To: <" + to + ">",
-		"Subject: " + mime.BEncoding.Encode("utf-8", "["+domain+"] "+m.Subject),
-		"Date: " + time.Unix(m.Date, 0).UTC().Format(time.RFC1123Z),
-		"Message-ID: <" + m.ID + "@" + domain + ">",
-		"Auto-Submitted: auto-generated",
-		"MIME-Version: 1.0",
 		"Content-Type: text/plain; charset=utf-8",
 		"Content-Transfer-Encoding: " + encoding,
 		"",
 		m.Body,
 	}, "\n")
-	return []byte(strings.ReplaceAll(text, "\n", "\r\n"))
+	return append(header.Format(), strings.ReplaceAll(text, "\n", "\r\n")...)
 }
 
 func formatTime(at int64) string { return time.Unix(at, 0).UTC().Format("2006-01-02 15:04 UTC") }

@@ -26,6 +26,8 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 
@@ -106,18 +108,19 @@ func Compose(r Report) []byte {
 	sum := sha256.Sum256(append(recipientAndTime, content...))
 	boundary := fmt.Sprintf("=_%x", sum[:20])
 
-	var b bytes.Buffer
-	writeField(&b, "Date", r.Now.Format(time.RFC1123Z))
-	writeField(&b, "From", r.Provider.FormatFrom("Mail Delivery System", "MAILER-DAEMON@"+sanitizeLine(r.Domain)))
-	writeField(&b, "To", "<"+sanitizeLine(r.To)+">")
-	writeField(&b, "Subject", r.subject())
-	writeField(&b, "Message-ID", fmt.Sprintf("<dsn.%x@%s>", sum[20:], asciiLine(r.Host)))
-	if id := fields.Get("Message-Id"); len(id) <= maxValue && messageID.MatchString(id) {
-		writeField(&b, "In-Reply-To", id)
-		writeField(&b, "References", id)
+	own := notice.Header{
+		From:          r.Provider.FormatFrom("Mail Delivery System", "MAILER-DAEMON@"+sanitizeLine(r.Domain)),
+		To:            "<" + sanitizeLine(r.To) + ">",
+		Subject:       r.subject(),
+		Date:          r.Now,
+		MessageID:     fmt.Sprintf("dsn.%x@%s", sum[20:], asciiLine(r.Host)),
+		AutoSubmitted: notice.AutoReplied,
 	}
-	writeField(&b, "Auto-Submitted", "auto-replied")
-	writeField(&b, "MIME-Version", "1.0")
+	if id := fields.Get("Message-Id"); len(id) <= maxValue && messageID.MatchString(id) {
+		own.Fields = message.FormatField("In-Reply-To", id) + message.FormatField("References", id)
+	}
+	var b bytes.Buffer
+	b.Write(own.Format())
 	writeField(&b, "Content-Type", fmt.Sprintf("multipart/report; report-type=%s; boundary=%q", reportType, boundary))
 	if !isASCII(content) {
 		writeField(&b, "Content-Transfer-Encoding", "8bit")

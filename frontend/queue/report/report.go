@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/frontend/queue/domaintable"
 )
 
@@ -200,17 +201,17 @@ func (s Subject) ID(from string) string {
 func (r *Reporter[R]) buildMessage(l Letter, s Subject, op cluster.OpID, from, to string) []byte {
 	start, end := s.Period()
 	sender := Submitter(from)
-	lines := slices.Concat([]string{
-		"Date: " + r.cfg.Now().UTC().Format(time.RFC1123Z),
-		"From: <" + from + ">",
-		"To: <" + to + ">",
-		"Subject: Report Domain: " + s.Domain,
-		" Submitter: " + sender,
-		" Report-ID: <" + s.ID(from) + ">",
-		fmt.Sprintf("Message-ID: <%s.%x@%s>", r.kind.Name, op, sender),
-	}, l.Fields, []string{
-		"Auto-Submitted: auto-generated",
-		"MIME-Version: 1.0",
+	header := notice.Header{
+		From:      "<" + from + ">",
+		To:        "<" + to + ">",
+		Subject:   fmt.Sprintf("Report Domain: %s Submitter: %s Report-ID: <%s>", s.Domain, sender, s.ID(from)),
+		Date:      r.cfg.Now().UTC(),
+		MessageID: fmt.Sprintf("%s.%x@%s", r.kind.Name, op, sender),
+	}
+	for _, field := range l.Fields {
+		header.Fields += field + "\r\n"
+	}
+	lines := []string{
 		"Content-Type: " + l.Multipart + `; boundary="=_report"`,
 		"",
 		"--=_report",
@@ -224,10 +225,10 @@ func (r *Reporter[R]) buildMessage(l Letter, s Subject, op cluster.OpID, from, t
 		"Content-Disposition: attachment;",
 		fmt.Sprintf(` filename="%s!%s!%d!%d.%s"`, sender, s.Domain, start.Unix(), end.Unix(), l.Extension),
 		"",
-	})
+	}
 	const bytesPerLine = 57 // they take 76 characters in base64
 	for chunk := range slices.Chunk(l.Body, bytesPerLine) {
 		lines = append(lines, base64.StdEncoding.EncodeToString(chunk))
 	}
-	return []byte(strings.Join(append(lines, "--=_report--", ""), "\r\n"))
+	return append(header.Format(), strings.Join(append(lines, "--=_report--", ""), "\r\n")...)
 }

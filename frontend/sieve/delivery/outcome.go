@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -35,7 +36,7 @@ func (f *Filter) keepAfterFailure(d *decision) (*commit.Outcome, error) {
 The message was kept with the keyword %s, and none of the script's
 actions was carried out. The same happens to other messages on which the
 script fails. You get this notice at most once a day.`, d.name, d.fault, FailedKeyword)
-	raw := sieve.ComposeNotice(f.Runner.cfg.Brand.ReadProvider(), lookup.RecipientDomain(to), "<"+to+">",
+	raw := notice.Compose(f.Runner.cfg.Brand.ReadProvider(), lookup.RecipientDomain(to), "<"+to+">",
 		"Your mail filter failed", text, f.Message.Now)
 	m, err := ingest.Message(raw)
 	if err != nil {
