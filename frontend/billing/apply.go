@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/stripe"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

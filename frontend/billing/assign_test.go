@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/billing/stripe/stripetest"
+	"altmail.se/altmail/frontend/stripe/stripetest"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

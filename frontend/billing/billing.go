@@ -19,9 +19,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/billing/stripe"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/stripe"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

@@ -12,9 +12,9 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/billing/stripe"
-	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/frontend/stripe/stripetest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

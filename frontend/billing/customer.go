@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/stripe"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )

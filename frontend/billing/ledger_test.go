@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/stripe"
 )
 
 func TestPrepaidPeriodEndsInItsMonth(t *testing.T) {

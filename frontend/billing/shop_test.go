@@ -16,11 +16,11 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/billing/stripe"
-	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/provisiontest"
+	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/frontend/stripe/stripetest"
 	"altmail.se/altmail/frontend/sweep"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/billing/stripe/stripetest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/stripe/stripetest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/stripe"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"net/http"
 
 	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/stripe"
 )
 
 const (

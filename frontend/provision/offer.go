@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/stripe"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )

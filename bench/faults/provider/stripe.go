@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/frontend/billing/stripe/stripetest"
+	"altmail.se/altmail/frontend/stripe/stripetest"
 )
 
 const (

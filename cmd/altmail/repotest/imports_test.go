@@ -185,7 +185,7 @@ var rules = []rule{
 		never: []string{"./..."},
 		but:   []string{"./bench/faults/...", "./bench/lab/...", "./cluster/ports"},
 		except: map[string]string{
-			"bench/faults/provider -> frontend/billing/stripe/stripetest": "it plays Stripe, as bench/stripego checks",
+			"bench/faults/provider -> frontend/stripe/stripetest": "it plays Stripe, as bench/stripego checks",
 		},
 		why:   "it checks the behavior that clients see and must not share the server's assumptions",
 		tests: true,

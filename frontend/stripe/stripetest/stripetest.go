@@ -13,7 +13,7 @@ import (
 	"net/http"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
+	"altmail.se/altmail/frontend/stripe"
 )
 
 // PayerName is in the events wherever Stripe names the payer. altmail must store it nowhere.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/billing/stripe"
-	"altmail.se/altmail/frontend/billing/stripe/stripetest"
+	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/frontend/stripe/stripetest"
 )
 
 var (
