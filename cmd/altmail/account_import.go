@@ -20,6 +20,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
@@ -68,7 +69,7 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 	if c.Abandon {
-		sink := &migrate.AccountSink{Admin: a, Address: c.Address}
+		sink := &importsink.Account{Admin: a, Address: c.Address}
 		if _, err := sink.ImportUIDLs(e.ctx, "finish", nil, false); err != nil {
 			return err
 		}
@@ -131,7 +132,7 @@ func (c *accountImportCmd) importAccount(
 		bar.verb = "compared"
 		o.Found = nil
 	}
-	sink := &migrate.AccountSink{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}
+	sink := &importsink.Account{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}
 	report, err := migrate.Run(e.ctx, src, sink, o)
 	bar.bar.end()
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -91,7 +92,7 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 	box := x.Mailbox
 	from := &lostBox{x: x, box: box}
 	// Other mail in the account is no risk, because this mailbox is new.
-	to := &migrate.AccountSink{
+	to := &importsink.Account{
 		Admin:      a,
 		Address:    address,
 		Source:     from.ID(),

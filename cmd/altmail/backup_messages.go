@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -77,7 +78,7 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	if into == "" {
 		into = "Restored/" + x.Time.Format("2006-01-02 15.04.05")
 	}
-	restorer, err := migrate.BeginRestore(e.ctx, &migrate.AccountSink{
+	restorer, err := migrate.BeginRestore(e.ctx, &importsink.Account{
 		Admin:      a,
 		Address:    to,
 		AcceptRisk: c.AcceptRisk,

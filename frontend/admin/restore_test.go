@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -17,7 +18,7 @@ import (
 
 // restoreMessages stores messages as altmail backup restore does.
 func restoreMessages(t *testing.T, s *storetest.Stack, address, mailbox string, msgs ...*migrate.Message) error {
-	r, err := migrate.BeginRestore(t.Context(), &migrate.AccountSink{Admin: socket(t, s), Address: address, Restore: true})
+	r, err := migrate.BeginRestore(t.Context(), &importsink.Account{Admin: socket(t, s), Address: address, Restore: true})
 	if err != nil {
 		return err
 	}
@@ -128,7 +129,7 @@ func TestRefusedRestoreIsAuditedAsRestore(t *testing.T) {
 	if _, err := socket(t, s).CloseAccount(ctx, &adminpb.CloseAccountRequest{Address: "anna@example.se"}); err != nil {
 		t.Fatal(err)
 	}
-	sink := &migrate.AccountSink{Admin: socket(t, s), Address: "anna@example.se", Restore: true}
+	sink := &importsink.Account{Admin: socket(t, s), Address: "anna@example.se", Restore: true}
 	if _, err := migrate.BeginRestore(ctx, sink); err == nil {
 		t.Fatal("a closed account takes mail")
 	}

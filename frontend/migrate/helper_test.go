@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
@@ -43,7 +44,7 @@ type rig struct {
 	*testing.T
 	store *storetest.Stack
 	anna  *lookup.Account
-	sink  migrate.AccountSink
+	sink  importsink.Account
 	dir   string
 	open  func() (migrate.Source, error) // the default is dir as a Maildir
 	wrap  func(migrate.Sink) migrate.Sink
@@ -72,7 +73,7 @@ func newRig(t *testing.T) *rig {
 		<-done
 		r.must(os.RemoveAll(run))
 	})
-	r.sink = migrate.AccountSink{Admin: adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail"), Address: address}
+	r.sink = importsink.Account{Admin: adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail"), Address: address}
 	return r
 }
 

@@ -9,15 +9,15 @@ type Restorer struct {
 	// that it has left out.
 	Stored, DroppedKeywords int
 
-	sink    *AccountSink
+	sink    Sink
 	opened  map[string]bool
 	mailbox string // of batch
 	batch   []*Message
 	bytes   int
 }
 
-// BeginRestore returns a Restorer for a sink that has Restore set.
-func BeginRestore(ctx context.Context, sink *AccountSink) (*Restorer, error) {
+// BeginRestore returns a Restorer for a sink that stores a restore.
+func BeginRestore(ctx context.Context, sink Sink) (*Restorer, error) {
 	if err := sink.Begin(ctx); err != nil {
 		return nil, err
 	}

@@ -1,4 +1,5 @@
-package migrate
+// Package importsink is the client of the admin API's calls that import mail.
+package importsink
 
 import (
 	"context"
@@ -12,11 +13,12 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )
 
-// AccountSink is an account behind the admin API that receives mail from one source.
-type AccountSink struct {
+// Account is the migrate.Sink of an account behind the admin API. It receives mail from one source.
+type Account struct {
 	Admin      adminpbconnect.AdminClient
 	Address    string
 	Source     string // Source.ID
@@ -46,13 +48,13 @@ func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error)
 }
 
 // Mailboxes implements Sink.
-func (s *AccountSink) Mailboxes(ctx context.Context) ([]string, error) {
+func (s *Account) Mailboxes(ctx context.Context) ([]string, error) {
 	r, err := call(ctx, s.Admin.ListImportMailboxes, &adminpb.ListImportMailboxesRequest{Address: s.Address})
 	return r.GetNames(), err
 }
 
 // List implements Sink.
-func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, validity uint32, err error) {
+func (s *Account) List(ctx context.Context, mailbox string) (out []migrate.Stored, validity uint32, err error) {
 	for first := uint32(1); first != 0; {
 		r, err := call(ctx, s.Admin.ListImportMessages, &adminpb.ListImportMessagesRequest{
 			Address: s.Address,
@@ -67,7 +69,7 @@ func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, v
 			validity = r.UidValidity
 		}
 		for _, m := range r.Messages {
-			out = append(out, Stored{
+			out = append(out, migrate.Stored{
 				UID:      m.Uid,
 				Size:     m.Size,
 				Origin:   mailstore.Origin(m.Origin),
@@ -81,7 +83,7 @@ func (s *AccountSink) List(ctx context.Context, mailbox string) (out []Stored, v
 }
 
 // Hash implements Sink.
-func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) (out []Digest, err error) {
+func (s *Account) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) (out []migrate.Digest, err error) {
 	for len(out) < len(uids) {
 		page := uids[len(out):min(len(out)+callMessages, len(uids))]
 		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{
@@ -94,7 +96,7 @@ func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, r
 			return nil, err
 		}
 		for _, sum := range r.Sha256 {
-			var d Digest
+			var d migrate.Digest
 			copy(d[:], sum)
 			out = append(out, d)
 		}
@@ -103,7 +105,7 @@ func (s *AccountSink) Hash(ctx context.Context, mailbox string, uids []uint32, r
 }
 
 // Begin implements Sink.
-func (s *AccountSink) Begin(ctx context.Context) error {
+func (s *Account) Begin(ctx context.Context) error {
 	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{
 		Address:    s.Address,
 		Source:     s.Source,
@@ -114,7 +116,7 @@ func (s *AccountSink) Begin(ctx context.Context) error {
 }
 
 // Open implements Sink.
-func (s *AccountSink) Open(ctx context.Context, m Mailbox, modSeq uint64) (Place, error) {
+func (s *Account) Open(ctx context.Context, m migrate.Mailbox, modSeq uint64) (migrate.Place, error) {
 	p, err := call(ctx, s.Admin.OpenImport, &adminpb.OpenImportRequest{
 		Address:     s.Address,
 		Mailbox:     m.Name,
@@ -126,21 +128,21 @@ func (s *AccountSink) Open(ctx context.Context, m Mailbox, modSeq uint64) (Place
 		AcceptRisk:  s.AcceptRisk,
 	})
 	if err != nil {
-		return Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
+		return migrate.Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
 	}
-	return Place{UIDValidity: p.UidValidity, UIDNext: p.UidNext, Last: p.Last, Kept: p.Kept}, nil
+	return migrate.Place{UIDValidity: p.UidValidity, UIDNext: p.UidNext, Last: p.Last, Kept: p.Kept}, nil
 }
 
 // markRejected adds ErrRejected to an error that the node sent with one of the codes.
 func markRejected(err error, codes ...connect.Code) error {
 	if connect.IsWireError(err) && slices.Contains(codes, connect.CodeOf(err)) {
-		return fmt.Errorf("%w: %w", ErrRejected, err)
+		return fmt.Errorf("%w: %w", migrate.ErrRejected, err)
 	}
 	return err
 }
 
 // Append implements Sink.
-func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msgs []*Message) (int, error) {
+func (s *Account) Append(ctx context.Context, mailbox string, kept bool, msgs []*migrate.Message) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
 	st, err := s.Admin.ImportMessages(ctx)
@@ -160,8 +162,8 @@ func (s *AccountSink) Append(ctx context.Context, mailbox string, kept bool, msg
 }
 
 // sendMessages sends the target of an import, and then each message in pieces.
-func (s *AccountSink) sendMessages(
-	send func(*adminpb.ImportMessagesRequest) error, mailbox string, kept bool, msgs []*Message,
+func (s *Account) sendMessages(
+	send func(*adminpb.ImportMessagesRequest) error, mailbox string, kept bool, msgs []*migrate.Message,
 ) error {
 	target := &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{
 		Address:  s.Address,
@@ -189,7 +191,7 @@ func (s *AccountSink) sendMessages(
 }
 
 // describeMessage returns what the node needs to know before a message's bytes.
-func describeMessage(m *Message) *adminpb.ImportMessagesRequest_Message {
+func describeMessage(m *migrate.Message) *adminpb.ImportMessagesRequest_Message {
 	date := m.Date
 	if date.IsZero() {
 		date = time.Now()
@@ -207,7 +209,7 @@ func describeMessage(m *Message) *adminpb.ImportMessagesRequest_Message {
 }
 
 // Update implements Sink.
-func (s *AccountSink) Update(ctx context.Context, mailbox string, validity uint32, u Update) (dropped int, err error) {
+func (s *Account) Update(ctx context.Context, mailbox string, validity uint32, u migrate.Update) (dropped int, err error) {
 	var requests []*adminpb.UpdateImportRequest
 	for rest := u.SetFlags; len(rest) > 0; {
 		q := &adminpb.UpdateImportRequest{}
@@ -248,7 +250,7 @@ func (s *AccountSink) Update(ctx context.Context, mailbox string, validity uint3
 }
 
 // Finish implements Sink.
-func (s *AccountSink) Finish(ctx context.Context, m Mailbox) error {
+func (s *Account) Finish(ctx context.Context, m migrate.Mailbox) error {
 	_, err := call(ctx, s.Admin.FinishImport, &adminpb.FinishImportRequest{
 		Address: s.Address,
 		Mailbox: m.Name,
@@ -259,7 +261,7 @@ func (s *AccountSink) Finish(ctx context.Context, m Mailbox) error {
 }
 
 // ImportUIDLs implements Sink.
-func (s *AccountSink) ImportUIDLs(
+func (s *Account) ImportUIDLs(
 	ctx context.Context, step string, former map[uint32]string, listed bool,
 ) ([]uint32, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+len(former)/callMessages))
@@ -281,7 +283,7 @@ func (s *AccountSink) ImportUIDLs(
 }
 
 // sendUIDLs sends the UIDLs in pages. The last page also names the account and the step.
-func (s *AccountSink) sendUIDLs(
+func (s *Account) sendUIDLs(
 	send func(*adminpb.ImportUIDLsRequest) error, step string, former map[uint32]string, listed bool,
 ) error {
 	const maxUIDL = 512 // the node refuses far shorter ones
@@ -304,7 +306,7 @@ func (s *AccountSink) sendUIDLs(
 }
 
 // Subscribe implements Sink.
-func (s *AccountSink) Subscribe(ctx context.Context, names []string) error {
+func (s *Account) Subscribe(ctx context.Context, names []string) error {
 	if s.Back != "" {
 		return nil // restoring one mailbox does not change subscriptions
 	}
@@ -317,7 +319,7 @@ func (s *AccountSink) Subscribe(ctx context.Context, names []string) error {
 
 // Transient implements Sink. It is true if the node has no quorum, the
 // connection broke, or the mailbox changed since it was listed.
-func (s *AccountSink) Transient(err error) bool {
+func (s *Account) Transient(err error) bool {
 	var ce *connect.Error
 	if !errors.As(err, &ce) || errors.Is(err, context.Canceled) {
 		return false
