@@ -110,12 +110,6 @@ var rules = []rule{
 		tests: true,
 	},
 	{
-		name:  "shared packages do not import the protocols",
-		from:  []string{"frontend/message/...", "frontend/session/...", "frontend/mailauth/...", "frontend/sieve/...", "frontend/queue/...", "frontend/dns/...", "frontend/maillog", "frontend/trace"},
-		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/pop3/...", "./frontend/managesieve/...", "./frontend/admin/..."},
-		why:   "the protocols share them",
-	},
-	{
 		name:  "provision and domain do not import a protocol",
 		from:  []string{"frontend/provision", "frontend/domain/..."},
 		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/pop3/...", "./frontend/managesieve/...", "./frontend/admin/...", "connectrpc.com/..."},
@@ -123,10 +117,10 @@ var rules = []rule{
 		tests: true,
 	},
 	{
-		name:  "the packages that provision uses do not import it",
-		from:  []string{"frontend/sieve/...", "frontend/session/...", "frontend/mailauth/...", "frontend/dns/..."},
-		never: []string{"./frontend/provision", "./frontend/domain"},
-		why:   "the folders of frontend have no import cycle",
+		name:  "the queue does not import Sieve",
+		from:  []string{"frontend/queue/..."},
+		never: []string{"./frontend/sieve/..."},
+		why:   "it runs no script, and package notice writes its mail",
 	},
 	{
 		name:  "parsers do not import sessions or the queue",
@@ -224,10 +218,11 @@ var rules = []rule{
 		why:   "the server must not link a certificate authority",
 	},
 	{
-		name:  "test helpers stay in tests",
-		from:  []string{"cmd/...", "frontend/...", "bench/..."},
-		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest"},
-		why:   "they open stores without the guards of a node",
+		name:   "test helpers stay in tests",
+		from:   []string{"cmd/...", "frontend/...", "bench/..."},
+		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./frontend/provision/provisiontest"},
+		except: map[string]string{"frontend/provision/provisiontest -> mailstore/storetest": "it is a test helper too"},
+		why:    "they open stores without the guards of a node",
 	},
 	{
 		name:   "test helpers stay in tests (stores)",

@@ -1,0 +1,96 @@
+package repotest
+
+import (
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// layers maps each folder in the package table of CONTRIBUTING.md to the number of its row.
+type layers map[string]int
+
+func readLayers(t *testing.T) layers {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, "CONTRIBUTING.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, rest, found := strings.Cut(string(text), "| folder | purpose |\n|---|---|\n")
+	if !found {
+		t.Fatal("CONTRIBUTING.md has no table of packages")
+	}
+	table, _, _ := strings.Cut(rest, "\n\n")
+	l := layers{}
+	for row, line := range strings.Split(table, "\n") {
+		cell, _, _ := strings.Cut(strings.TrimPrefix(line, "|"), "|")
+		for name := range strings.SplitSeq(cell, ",") {
+			folder := strings.Trim(name, " `")
+			if _, err := os.Stat(filepath.Join(root, folder)); err != nil {
+				t.Errorf("the table of packages names a missing folder: %v", err)
+			}
+			if _, repeated := l[folder]; repeated {
+				t.Errorf("the table of packages names %s twice", folder)
+			}
+			l[folder] = row
+		}
+	}
+	return l
+}
+
+// findFolder returns the nearest folder of the table that contains a package, or "".
+func (l layers) findFolder(pkg string) string {
+	for ; pkg != "."; pkg = path.Dir(pkg) {
+		if _, listed := l[pkg]; listed {
+			return pkg
+		}
+	}
+	return ""
+}
+
+// allowsImport reports whether one package of this module may import another.
+func (l layers) allowsImport(from, to string) bool {
+	upper := l.findFolder(from)
+	lower := l.findFolder(to)
+	if upper == "" || lower == "" {
+		return false
+	}
+	return upper == lower || l[upper] < l[lower]
+}
+
+// An order of all folders leaves no room for a cycle between them.
+func TestImportsPointDownTheTable(t *testing.T) {
+	l := readLayers(t)
+	for _, f := range source(t) {
+		isTool := in("bench/...", f.pkg) || in("cmd/altmail-bench/...", f.pkg) || in("deploy/...", f.pkg)
+		if f.test || isTool {
+			continue
+		}
+		if l.findFolder(f.pkg) == "" {
+			t.Errorf("%s is in no folder of the table in CONTRIBUTING.md", f.path)
+			continue
+		}
+		for _, imported := range f.imports() {
+			to, isOurs := strings.CutPrefix(imported, module+"/")
+			if isOurs && !l.allowsImport(f.pkg, to) {
+				t.Errorf("%s imports %s, which is not below it in the table in CONTRIBUTING.md", f.path, to)
+			}
+		}
+	}
+}
+
+func TestTableForbidsOtherImports(t *testing.T) {
+	l := readLayers(t)
+	for name, c := range map[string]struct{ from, to string }{
+		"upwards":                 {"frontend/provision", "frontend/billing"},
+		"between subpackages":     {"frontend/migrate/mbox", "frontend/admin/adminpb"},
+		"within a row":            {"frontend/acme", "frontend/web"},
+		"to the enclosing folder": {"cmd/altmail/server", "cmd/altmail/demo"},
+		"to an unlisted folder":   {"cmd/altmail", "frontend/unlisted"},
+	} {
+		if l.allowsImport(c.from, c.to) {
+			t.Errorf("%s: %s may import %s", name, c.from, c.to)
+		}
+	}
+}
