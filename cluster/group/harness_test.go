@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // testGroup is the group of all tests.
@@ -350,20 +351,15 @@ func (w *world) eventually(what string, cond func() bool) {
 
 func (w *world) within(d time.Duration, what string, cond func() bool) {
 	w.t.Helper()
-	deadline := time.Now().Add(d)
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !cond() {
-		if time.Now().After(deadline) {
-			for _, n := range w.nodes {
-				if n.g != nil {
-					w.t.Logf("node %d: %+v, fatal %v", n.i, n.g.Status(), n.fatals())
-				}
-			}
-			w.t.Fatalf("no %s within %s", what, d)
-		}
-		<-tick.C
+	if waittest.Poll(d, 2*time.Millisecond, cond) {
+		return
 	}
+	for _, n := range w.nodes {
+		if n.g != nil {
+			w.t.Logf("node %d: %+v, fatal %v", n.i, n.g.Status(), n.fatals())
+		}
+	}
+	w.t.Fatalf("no %s within %s", what, d)
 }
 
 func newOp() (op cluster.OpID) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -27,7 +28,7 @@ func TestEviction(t *testing.T) {
 	must[[]byte](t)(b.Call(ctx, a.id, cluster.MethodForward))
 	w.evict(b.id)
 	a.Disconnect(b.id)
-	until(t, "connections are cut", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
+	waittest.Until(t, time.Minute, "connections are cut", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
 	for range 50 {
 		// The error lets the node detect its eviction.
 		if _, err := b.Call(ctx, a.id, cluster.MethodForward); !errors.Is(err, ErrNotSent) || !errors.Is(err, cluster.ErrNotMember) {
@@ -219,7 +220,7 @@ func TestStrangers(t *testing.T) {
 		t.Error(err)
 	}
 	c.Close()
-	until(t, "all refusals are counted", func() bool { return a.Stats().Refused >= 6 })
+	waittest.Until(t, time.Minute, "all refusals are counted", func() bool { return a.Stats().Refused >= 6 })
 	if n := a.Stats().Open; n != 0 {
 		t.Errorf("%d connections stay open", n)
 	}

@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // cable relays bytes between a dialer and an address. It can be cut silently, like a
@@ -118,7 +119,7 @@ func TestHalfOpen(t *testing.T) {
 		t.Errorf("call over a dead line: %v", err)
 	}
 	line.dead.Store(false)
-	until(t, "the line is used again", func() bool {
+	waittest.Until(t, time.Minute, "the line is used again", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -198,7 +199,7 @@ func TestLeavingFreesMemory(t *testing.T) {
 		t.Fatalf("unclassified: %v", err)
 	}
 	clear(body) // -race detects a write that still reads it
-	until(t, "the lane works again", func() bool {
+	waittest.Until(t, time.Minute, "the lane works again", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodBodyPush, []byte("x"))
 		return err == nil
 	})
@@ -241,7 +242,7 @@ func TestBadClient(t *testing.T) {
 		a.closeRegistered(c.(*secureConn))
 	}
 	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
-	until(t, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol between nodes violated") })
+	waittest.Until(t, time.Minute, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol between nodes violated") })
 }
 
 // TestTooManyHandshakes: silent connections cannot exhaust memory.
@@ -253,12 +254,12 @@ func TestTooManyHandshakes(t *testing.T) {
 		c := must[net.Conn](t)(net.Dial("tcp", a.addr))
 		conns = append(conns, c)
 	}
-	until(t, "the rest is refused", func() bool { return a.gate.Stats().Hits[admission.LimitStrangers] >= 10 })
+	waittest.Until(t, time.Minute, "the rest is refused", func() bool { return a.gate.Stats().Hits[admission.LimitStrangers] >= 10 })
 	for _, c := range conns {
 		c.Close()
 	}
 	b := w.start(w.config(2))
-	until(t, "members get in again", func() bool {
+	waittest.Until(t, time.Minute, "members get in again", func() bool {
 		_, err := b.Call(t.Context(), a.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -276,7 +277,7 @@ func TestRenewal(t *testing.T) {
 	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
 	before := asked.Load()
 	a.Disconnect(b.id)
-	until(t, "a new connection", func() bool {
+	waittest.Until(t, time.Minute, "a new connection", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -309,15 +310,15 @@ func TestBacklog(t *testing.T) {
 	calls := laneLimits[laneFetch].calls
 	for id := range calls {
 		if id == first { // one handler may be stuck in its own write
-			until(t, "the first answers are queued", func() bool { return served.Load() == first && b.Stats().Serving <= 1 })
+			waittest.Until(t, time.Minute, "the first answers are queued", func() bool { return served.Load() == first && b.Stats().Serving <= 1 })
 		}
 		must[int](t)(c.Write((&header{kind: kindRequest, method: cluster.MethodBodyFetch, id: uint64(id + 1)}).append(nil)))
 	}
-	until(t, "the other requests are read", func() bool { return b.Stats().Serving >= int64(calls-first) || served.Load() > first })
+	waittest.Until(t, time.Minute, "the other requests are read", func() bool { return b.Stats().Serving >= int64(calls-first) || served.Load() > first })
 	if n := served.Load(); n > first {
 		t.Errorf("%d answers of %d MiB were gathered for a client that takes none", n, size>>20)
 	}
 	must[int64](t)(io.CopyN(io.Discard, c, int64(calls)*size))
-	until(t, "all are served in the end", func() bool { return served.Load() == int64(calls) })
+	waittest.Until(t, time.Minute, "all are served in the end", func() bool { return served.Load() == int64(calls) })
 	a.closeRegistered(c)
 }

@@ -5,17 +5,14 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 )
-
-var update = flag.Bool("update", false, "rewrite golden files")
 
 var goldenFrames = []struct {
 	name    string
@@ -49,12 +46,7 @@ func TestGoldenFrames(t *testing.T) {
 		fmt.Fprintf(&out, "code %d: %s\n", c.code, c.err)
 	}
 	path := filepath.Join("testdata", "frames-v1.txt")
-	if *update {
-		noErr(t, errors.Join(os.MkdirAll("testdata", 0o755), os.WriteFile(path, []byte(out.String()), 0o644)))
-	}
-	if want := must[[]byte](t)(os.ReadFile(path)); string(want) != out.String() {
-		t.Fatalf("got\n%s\nwant\n%s", out.String(), want)
-	}
+	goldentest.Check(t, path, out.String())
 }
 
 func TestBadHeaders(t *testing.T) {

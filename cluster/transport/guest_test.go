@@ -14,18 +14,18 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/crypto/pki"
 )
 
 // stranger makes a key with a certificate of its own.
 func stranger(t *testing.T) (*tls.Certificate, []byte) {
 	t.Helper()
-	pub, key, err := ed25519.GenerateKey(rand.Reader)
+	_, key, err := ed25519.GenerateKey(rand.Reader)
 	noErr(t, err)
 	tmpl := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
-	der := must[[]byte](t)(x509.CreateCertificate(rand.Reader, tmpl, tmpl, pub, key))
-	leaf := must[*x509.Certificate](t)(x509.ParseCertificate(der))
-	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, leaf.RawSubjectPublicKeyInfo
+	cert := certtest.Sign(tmpl, nil, key)
+	return &cert, cert.Leaf.RawSubjectPublicKeyInfo
 }
 
 // TestGuest: only clients with a known key are served, and a guest can use only its

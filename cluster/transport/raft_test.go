@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // TestRaftLayer: connections reach their group, and only groups that are here.
@@ -55,7 +56,7 @@ func TestRaftLayer(t *testing.T) {
 	if _, err := la[1].Dial("not a node", time.Second); err == nil {
 		t.Fatal("dialed nonsense")
 	}
-	until(t, "no connection is left", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
+	waittest.Until(t, time.Minute, "no connection is left", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
 
 	accepted := make(chan error, 1)
 	go func() { _, err := lb[1].Accept(); accepted <- err }()
@@ -88,9 +89,9 @@ func TestRaftBacklog(t *testing.T) {
 		must[int](t)(c.Write([]byte("x")))
 		conns = append(conns, c)
 	}
-	until(t, "the rest is refused", func() bool { return b.Stats().Open == raftBacklog })
+	waittest.Until(t, time.Minute, "the rest is refused", func() bool { return b.Stats().Open == raftBacklog })
 	noErr(t, l.Close())
-	until(t, "the backlog is closed", func() bool { return b.Stats().Open == 0 })
+	waittest.Until(t, time.Minute, "the backlog is closed", func() bool { return b.Stats().Open == 0 })
 	for _, c := range conns {
 		noErr(t, c.Close())
 	}
@@ -127,7 +128,7 @@ func TestRealRaft(t *testing.T) {
 		}
 		leader := func() *raft.Raft {
 			var l *raft.Raft
-			until(t, "a leader", func() bool {
+			waittest.Until(t, time.Minute, "a leader", func() bool {
 				for _, r := range rafts {
 					if r.State() == raft.Leader {
 						l = r
@@ -146,7 +147,7 @@ func TestRealRaft(t *testing.T) {
 			}
 		}
 		last := leader().LastIndex()
-		until(t, "all have applied it", func() bool {
+		waittest.Until(t, time.Minute, "all have applied it", func() bool {
 			for _, r := range rafts {
 				if r.AppliedIndex() < last {
 					return false

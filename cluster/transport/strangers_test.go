@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // connFrom is an idle connection that outlasts the handshake timeout, like one
@@ -53,7 +54,7 @@ func TestHalfOpenConnections(t *testing.T) {
 	if err := a.Serve(&flood{left: 2 * limit, end: t.Context().Done()}); err == nil || a.gate.Stats().Strangers > limit {
 		t.Fatalf("%+v: %v", a.gate.Stats(), err)
 	}
-	until(t, "a member connects during the flood", func() bool {
+	waittest.Until(t, time.Minute, "a member connects during the flood", func() bool {
 		_, err := b.Call(t.Context(), a.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -80,7 +81,7 @@ func TestSilentJoins(t *testing.T) {
 		c := must[*tls.Conn](t)(tls.Dial("tcp", a.addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpnJoin}}))
 		defer c.Close()
 	}
-	until(t, "all are served, as strangers", func() bool { return served.Load() == joins && a.gate.Stats().Strangers == joins })
+	waittest.Until(t, time.Minute, "all are served, as strangers", func() bool { return served.Load() == joins && a.gate.Stats().Strangers == joins })
 }
 
 func TestWarningsAreLimited(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -33,18 +34,6 @@ func noErr(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
-	}
-}
-
-// until waits for a condition, at most ten seconds.
-func until(t testing.TB, what string, cond func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for !cond() {
-		if time.Now().After(deadline) {
-			t.Fatalf("never happened: %s", what)
-		}
-		time.Sleep(time.Millisecond)
 	}
 }
 
@@ -210,7 +199,7 @@ func TestCallEcho(t *testing.T) {
 	if !s.Connected || s.LastContact.IsZero() || s.Calls == 0 {
 		t.Fatalf("stats %+v", s)
 	}
-	until(t, "a ping is answered", func() bool { return a.Peer(b.id).RTT > 0 })
+	waittest.Until(t, time.Minute, "a ping is answered", func() bool { return a.Peer(b.id).RTT > 0 })
 	if st := b.Stats(); st.Accepted == 0 || st.Open == 0 {
 		t.Fatalf("stats %+v", st)
 	}
@@ -368,7 +357,7 @@ func TestBackpressure(t *testing.T) {
 			}
 		})
 	}
-	until(t, "all run", func() bool { return serving.Load() == int64(limit) })
+	waittest.Until(t, time.Minute, "all run", func() bool { return serving.Load() == int64(limit) })
 	cancel()
 	wg.Wait()
 	short, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
@@ -411,7 +400,7 @@ func TestDown(t *testing.T) {
 		t.Errorf("500 calls to a dead node took %v", d)
 	}
 	b := w.start(cfgB)
-	until(t, "the node is reached", func() bool {
+	waittest.Until(t, time.Minute, "the node is reached", func() bool {
 		_, err := a.Call(ctx, b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -436,15 +425,15 @@ func TestConnectionLost(t *testing.T) {
 			errs <- err
 		}()
 	}
-	until(t, "ten run", func() bool { return running.Load() == 10 })
+	waittest.Until(t, time.Minute, "ten run", func() bool { return running.Load() == 10 })
 	b.Disconnect(a.id)
 	for range 10 {
 		if err := <-errs; !errors.Is(err, ErrUnknown) || errors.Is(err, ErrNotSent) {
 			t.Errorf("lost: %v", err)
 		}
 	}
-	until(t, "handlers end", func() bool { return running.Load() == 0 })
-	until(t, "a new connection", func() bool {
+	waittest.Until(t, time.Minute, "handlers end", func() bool { return running.Load() == 0 })
+	waittest.Until(t, time.Minute, "a new connection", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -468,7 +457,7 @@ func TestShutdownDrains(t *testing.T) {
 	<-begun
 	ended := make(chan error, 1)
 	go func() { ended <- b.Shutdown(t.Context()) }()
-	until(t, "new calls are refused", func() bool {
+	waittest.Until(t, time.Minute, "new calls are refused", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return errors.Is(err, cluster.ErrStopped)
 	})
@@ -499,7 +488,7 @@ func TestCloseEndsCalls(t *testing.T) {
 			errs <- err
 		}()
 	}
-	until(t, "all run", func() bool { return n.Load() == 20 })
+	waittest.Until(t, time.Minute, "all run", func() bool { return n.Load() == 20 })
 	noErr(t, a.Close())
 	for range 20 {
 		if err := <-errs; !errors.Is(err, ErrUnknown) {

@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/bench/lab/customer"
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
@@ -99,13 +100,8 @@ func (g *guardedNode) countHits(limit string) int {
 
 func (g *guardedNode) awaitCondition(what string, isMet func() bool) {
 	g.t.Helper()
-	deadline := time.After(patience)
-	for tick := time.Tick(20 * time.Millisecond); !isMet(); {
-		select {
-		case <-tick:
-		case <-deadline:
-			g.t.Fatal("timeout: " + what)
-		}
+	if !waittest.Poll(patience, 20*time.Millisecond, isMet) {
+		g.t.Fatal("timeout: " + what)
 	}
 }
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"flag"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/manual"
 )
@@ -55,24 +55,14 @@ func TestManualIsComplete(t *testing.T) {
 	}
 }
 
-var updateReferences = flag.Bool("update", false, "rewrite the pages in docs/reference")
-
 func TestReferences(t *testing.T) {
 	root := kong.Must(&cli{}, kong.Name("altmail")).Model.Node
 	for path, want := range map[string]string{
 		"../../docs/reference/commands.md": manual.FormatCommandReference(root),
 		"../../docs/reference/settings.md": manual.FormatSettingReference(),
 	} {
-		if *updateReferences {
-			if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		got, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if string(got) != want {
+		got := goldentest.Read(t, path, want)
+		if got != want {
 			t.Errorf("%s is stale; run go test ./cmd/altmail -run TestReferences -update", path)
 		}
 	}

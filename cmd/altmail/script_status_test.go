@@ -1,7 +1,6 @@
 package main
 
 import (
-	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
@@ -17,8 +16,8 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/crypto/pki"
 )
 
 // cmdConfigure sets a key in NAME.toml. A key above the first table wins over others of its name.
@@ -53,11 +52,8 @@ func cmdCertificate(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	days, err := strconv.Atoi(args[2])
 	ts.Check(err)
-	c, err := pki.SelfSigned(args[1:2], time.Now())
-	ts.Check(err)
 	leaf := &x509.Certificate{Subject: pkix.Name{CommonName: args[1]}, DNSNames: args[1:2], NotBefore: time.Now().AddDate(0, -3, 0), NotAfter: time.Now().AddDate(0, 0, days)}
-	c.Certificate[0], err = x509.CreateCertificate(rand.Reader, leaf, leaf, c.Leaf.PublicKey, c.PrivateKey)
-	ts.Check(err)
+	c := certtest.Issue(leaf, nil)
 	key, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
 	ts.Check(err)
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]+".crt"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate[0]}), 0o600))

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -155,15 +156,8 @@ func cmdAwaitFile(ts *testscript.TestScript, neg bool, args []string) {
 
 // poll asks until the answer is yes or patience ends.
 func poll(ts *testscript.TestScript, ask func() bool, fail func()) {
-	end := time.Now().Add(patience)
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for !ask() {
-		if time.Now().After(end) {
-			fail()
-			return
-		}
-		<-tick.C
+	if !waittest.Poll(patience, 50*time.Millisecond, ask) {
+		fail()
 	}
 }
 

@@ -123,7 +123,7 @@ func BenchmarkIdleCrowd(b *testing.B) {
 // What a connection that idles under TLS holds, its goroutines' stacks
 // included, client's side not.
 func BenchmarkIdleMemory(b *testing.B) {
-	server, cl := testTLS(b)
+	server, cl := testTLS()
 	k := newKit(b, nil)
 	k.serve(func(c *Config) { c.TLS = server; c.Conns.SetAccountLimit(10000) }, true)
 	const n = 400

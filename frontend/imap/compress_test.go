@@ -54,7 +54,7 @@ func (c *client) compress() {
 }
 
 func TestCompress(t *testing.T) {
-	server, tlsClient := testTLS(t)
+	server, tlsClient := testTLS()
 	k := newKit(t, func(c *Config) { c.TLS = server })
 	for _, secure := range []bool{false, true} {
 		c := k.dial()
@@ -223,7 +223,7 @@ func TestCompressLimits(t *testing.T) {
 // TestCompressUnauthenticated: compression stays when the account changes
 // (RFC 8437 section 3), and TLS cannot begin inside it.
 func TestCompressUnauthenticated(t *testing.T) {
-	server, _ := testTLS(t)
+	server, _ := testTLS()
 	k := newKit(t, func(c *Config) { c.TLS = server })
 	c := k.login("alice")
 	c.compress()

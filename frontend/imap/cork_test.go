@@ -23,7 +23,7 @@ func (c *countingConn) Write(p []byte) (int, error) {
 // A large answer over TLS is a write for each piece, not for each record, and
 // what the TLS layer writes by itself meanwhile is in order.
 func TestCork(t *testing.T) {
-	server, client := testTLS(t)
+	server, client := testTLS()
 	a, b := net.Pipe()
 	count := &countingConn{Conn: a}
 	under := &cork{Conn: count}

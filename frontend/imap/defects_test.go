@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session/auth"
 )
@@ -238,7 +239,7 @@ func TestIdleEnds(t *testing.T) {
 		c.conn.Close()
 		<-done
 	}
-	eventually(t, "sessions go on", func() bool { return k.srv.Stats().Open == 0 })
+	waittest.Until(t, clientWait, "sessions go on", func() bool { return k.srv.Stats().Open == 0 })
 }
 
 // The memory for messages on their way in is bounded over all connections, and
@@ -254,12 +255,12 @@ func TestAppendMemory(t *testing.T) {
 	}
 	b.gets("APPEND INBOX {600}", "NO [LIMIT]")
 	a.conn.Close()
-	eventually(t, "memory is kept", func() bool { return k.srv.Stats().Open == 1 })
+	waittest.Until(t, clientWait, "memory is kept", func() bool { return k.srv.Stats().Open == 1 })
 	raw := strings.Repeat("x", 999) + "\n"
 	for range 3 {
 		b.ok(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw))
 		b.gets(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s garbage", len(raw), raw), "BAD")
 		b.gets(fmt.Sprintf("APPEND nosuch {%d+}\r\n%s", len(raw), raw), "NO [TRYCREATE]")
 	}
-	eventually(t, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
+	waittest.Until(t, clientWait, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
 }

@@ -59,7 +59,7 @@ const shortMessage = " {14+}\r\nSubject: x\r\n\r\n"
 
 // Commands that arrive together cost one commit or one read index, on every kind of connection.
 func TestPipelineSharesRounds(t *testing.T) {
-	server, clientTLS := testTLS(t)
+	server, clientTLS := testTLS()
 	for _, layer := range []string{"plain", "tls", "compressed"} {
 		k := newKit(t, func(c *Config) { c.TLS = server })
 		c := k.dial()

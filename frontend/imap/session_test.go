@@ -2,65 +2,32 @@ package imap
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"errors"
 	"fmt"
 	"io"
-	"math/big"
 	"net"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 )
 
 // testTLS returns a server's and a client's configuration.
-func testTLS(t testing.TB) (server, cl *tls.Config) {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	tmpl := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test"}, DNSNames: []string{"mail.example.org"},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &key.PublicKey, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cert, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
+func testTLS() (server, cl *tls.Config) {
+	server = certtest.NewServerConfig("mail.example.org")
 	pool := x509.NewCertPool()
-	pool.AddCert(cert)
-	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}},
-		&tls.Config{RootCAs: pool, ServerName: "mail.example.org"}
-}
-
-// eventually waits for something that another goroutine does.
-func eventually(t testing.TB, what string, f func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(clientWait)
-	for !f() {
-		if time.Now().After(deadline) {
-			t.Fatal(what)
-		}
-		runtime.Gosched()
-	}
+	pool.AddCert(server.Certificates[0].Leaf)
+	return server, &tls.Config{RootCAs: pool, ServerName: "mail.example.org"}
 }
 
 // closed makes sure that the server ends the connection, with a BYE before.
@@ -83,7 +50,7 @@ func (c *client) closed(bye string) {
 }
 
 func TestStartTLS(t *testing.T) {
-	server, cl := testTLS(t)
+	server, cl := testTLS()
 	k := newKit(t, func(c *Config) { c.TLS = server; c.AllowPlaintext = false })
 	c := k.dial()
 	c.line()
@@ -118,7 +85,7 @@ func (k *kit) wrap(conn net.Conn) *client {
 }
 
 func TestImplicitTLS(t *testing.T) {
-	server, cl := testTLS(t)
+	server, cl := testTLS()
 	k := newKit(t, nil)
 	k.serve(func(c *Config) { c.TLS = server; c.AllowPlaintext = false }, true)
 	conn, err := tls.Dial("tcp", k.addr, cl)
@@ -152,7 +119,7 @@ func TestImplicitTLS(t *testing.T) {
 
 // A connection that never begins its handshake is closed.
 func TestSilentHandshake(t *testing.T) {
-	server, _ := testTLS(t)
+	server, _ := testTLS()
 	k := newKit(t, nil)
 	k.serve(func(c *Config) { c.TLS = server; c.Limits.Handshake = 50 * time.Millisecond }, true)
 	silent, err := net.Dial("tcp", k.addr)
@@ -234,7 +201,7 @@ func TestDeadlines(t *testing.T) {
 			if c.bye != "" {
 				cl.closed(c.bye)
 			}
-			eventually(t, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
+			waittest.Until(t, clientWait, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
 		})
 	}
 }
@@ -270,7 +237,7 @@ func TestClientThatDoesNotRead(t *testing.T) {
 	for range 10 {
 		c.send("f FETCH 1 BODY.PEEK[]\r\n")
 	}
-	eventually(t, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
+	waittest.Until(t, clientWait, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
 	if k.srv.Stats().Lost != 1 {
 		t.Error(k.srv.Stats())
 	}
@@ -336,7 +303,7 @@ func TestConnectionLimits(t *testing.T) {
 	k.dial().closed("Too many connections")
 	// One that ends makes room.
 	first.ok("LOGOUT")
-	eventually(t, "no room", func() bool { return k.srv.Stats().Open == 3 })
+	waittest.Until(t, clientWait, "no room", func() bool { return k.srv.Stats().Open == 3 })
 	k.login("alice")
 }
 
@@ -355,7 +322,7 @@ func TestRecent(t *testing.T) {
 	}
 	touched := func(from mailstore.UID) {
 		t.Helper()
-		eventually(t, "not touched", func() bool {
+		waittest.Until(t, clientWait, "not touched", func() bool {
 			box, err := k.stack.Open(k.alice).Mailbox("INBOX")
 			return err == nil && box.RecentFrom == from
 		})
@@ -411,7 +378,7 @@ func TestSearchEndsWithItsClient(t *testing.T) {
 	// Bounded by the keys: each looks through all of it.
 	c.send("s SEARCH" + strings.Repeat(" OR BODY nothing SUBJECT never", 40) + " BODY naught\r\n")
 	c.conn.Close()
-	eventually(t, "the search goes on", func() bool { return k.srv.Stats().Open == 0 })
+	waittest.Until(t, clientWait, "the search goes on", func() bool { return k.srv.Stats().Open == 0 })
 }
 
 // The throttle sees each attempt and its result.
@@ -454,7 +421,7 @@ func TestShutdownEndsPause(t *testing.T) {
 		c.gets(fmt.Sprint("LOGIN alice@example.org wrong", i), "NO [AUTHENTICATIONFAILED]")
 	}
 	c.send("a LOGIN alice@example.org secret\r\n")
-	eventually(t, "no pause", func() bool { return th.Stats().Delayed == 4 })
+	waittest.Until(t, clientWait, "no pause", func() bool { return th.Stats().Delayed == 4 })
 	begin := time.Now()
 	if err := k.srv.conns.Shutdown(context.Background()); err != nil {
 		t.Error(err)

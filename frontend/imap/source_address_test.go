@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/proxyproto"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -64,7 +65,7 @@ func TestProxied(t *testing.T) {
 		t.Error(p.asked)
 	}
 
-	server, cfg := testTLS(t)
+	server, cfg := testTLS()
 	behind(k, func(c *Config) { c.TLS, c.AllowPlaintext = server, false }, true)
 	d := k.through("192.0.2.2")
 	secure := tls.Client(d.conn, cfg)
@@ -97,6 +98,6 @@ func TestConnectionsFromOnePlace(t *testing.T) {
 	one.ok("UNAUTHENTICATE")
 	k.through("192.0.2.1").closed("* BYE [LIMIT]")
 	one.ok("LOGOUT")
-	eventually(t, "no room", func() bool { return k.srv.Stats().Open == 3 })
+	waittest.Until(t, clientWait, "no room", func() bool { return k.srv.Stats().Open == 3 })
 	k.through("192.0.2.1").line()
 }

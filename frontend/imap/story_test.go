@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -21,14 +20,13 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
-
-var update = flag.Bool("update", false, "rewrite the expected responses of the stories")
 
 // testAuth knows a few users; their password is "secret".
 type testAuth struct {
@@ -327,13 +325,7 @@ func TestStories(t *testing.T) {
 				t.Fatal(err)
 			}
 			got := runStory(t, string(in))
-			if *update {
-				if err := os.WriteFile(f, []byte(got), 0o666); err != nil {
-					t.Fatal(err)
-				}
-				return
-			}
-			a, b := strings.Split(got, "\n"), strings.Split(string(in), "\n")
+			a, b := strings.Split(got, "\n"), strings.Split(goldentest.Read(t, f, got), "\n")
 			for i := range max(len(a), len(b)) {
 				if i >= len(a) || i >= len(b) || a[i] != b[i] {
 					t.Fatalf("line %d differs:\n got %s\nwant %s", i+1, at(a, i), at(b, i))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // Unfinished APPENDs of the largest size do not keep anybody out.
@@ -32,7 +33,7 @@ func TestAppendRefusedHalfway(t *testing.T) {
 	command := fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw)
 	c.gets(command+" {10+}\r\nx LOGOUT\r\n", "NO [LIMIT]")
 	other.conn.Close()
-	eventually(t, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
+	waittest.Until(t, clientWait, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
 	c.ok(command)
 	c.ok("SELECT INBOX")
 	if got := strings.Join(c.ok("FETCH 1:* BODY[]"), "\r\n"); strings.Count(got, "x LOGOUT") != 100_000 {

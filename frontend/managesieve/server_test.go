@@ -4,10 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -20,6 +17,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -71,16 +69,12 @@ func (k *kit) Write(line []byte) (int, error) {
 func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	k := &kit{t: t, stack: storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})}
 	k.anna = k.stack.AddAccount("anna@example.org", "secret")
-	public, key, err := ed25519.GenerateKey(nil)
-	k.must(err)
-	cert, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
-	k.must(err)
 	log := slog.New(slog.NewTextHandler(k, &slog.HandlerOptions{Level: slog.LevelError}))
 	k.srv = New(Config{
 		Conns:  session.New(2, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
-		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
+		TLS: certtest.NewServerConfig(),
 	})
 	for _, change := range changes {
 		change(&k.srv.cfg)

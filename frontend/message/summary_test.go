@@ -4,15 +4,14 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-)
 
-var update = flag.Bool("update", false, "write the golden summaries anew")
+	"altmail.se/altmail/cluster/goldentest"
+)
 
 var typical = crlf(`Return-Path: <anna@example.se>
 Received: from mx.example.se (mx.example.se [192.0.2.1])
@@ -42,18 +41,7 @@ func TestGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 		file := filepath.Join("testdata", "summary-"+name+".hex")
-		if *update {
-			if err := os.WriteFile(file, []byte(hex.Dump(b)), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if hex.Dump(b) != string(want) {
-			t.Errorf("%s: the summary is not the golden one:\n%s", name, hex.Dump(b))
-		}
+		goldentest.Check(t, file, hex.Dump(b))
 	}
 }
 

@@ -3,10 +3,7 @@ package pop3
 import (
 	"bufio"
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"io"
 	"log/slog"
@@ -17,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -61,10 +59,6 @@ func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages .
 	k := &kit{TB: t, stack: storetest.NewWith(t, opts)}
 	k.anna = k.stack.Account("anna@example.org", password)
 	k.appendMessages(0, messages...)
-	public, key, err := ed25519.GenerateKey(nil)
-	k.must(err)
-	cert, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
-	k.must(err)
 	log := slog.New(slog.NewTextHandler(k, &slog.HandlerOptions{Level: slog.LevelError}))
 	checker, err := auth.New(k.stack.Lookup, 1, nil, log)
 	k.must(err)
@@ -72,7 +66,7 @@ func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages .
 		Conns:  session.New(2, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: checker, Confirm: checker.Confirm, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
-		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
+		TLS: certtest.NewServerConfig(),
 	})
 	gate := admissiontest.NewGate(4, 4)
 	done := make(chan error, 2)

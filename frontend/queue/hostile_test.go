@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -25,11 +26,11 @@ func TestSlowAttemptIsRenewed(t *testing.T) {
 		return deliver()
 	}, func(c *Config) { c.ReplyTimeout = time.Second })
 	w.sendTo(1, "bo@example.net")
-	w.await("the attempt", func() bool { return w.entries()[0].Sending })
+	waittest.Until(w, 2*time.Minute, "the attempt", func() bool { return w.entries()[0].Sending })
 	for range 2 {
 		due := w.entries()[0].Due
 		w.s.Advance(time.Second)
-		w.await("a renewal", func() bool { return w.entries()[0].Due > due })
+		waittest.Until(w, 2*time.Minute, "a renewal", func() bool { return w.entries()[0].Due > due })
 	}
 	greet()
 	w.equal(w.drained(), "1 bo@example.net")
@@ -66,9 +67,9 @@ func TestDomainCannotMarkAnotherDestinationDead(t *testing.T) {
 			}, func(c *Config) { c.Client = &shifting{Client: c.Client, later: later} })
 			r := w.runners[0]
 			w.sendTo(1, "x@hostile.example")
-			w.await("the failure", func() bool { return r.Stats().Down == 1 })
+			waittest.Until(w, 2*time.Minute, "the failure", func() bool { return r.Stats().Down == 1 })
 			w.sendTo(1, "bo@example.net")
-			w.await("other mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
+			waittest.Until(w, 2*time.Minute, "other mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
 		})
 	}
 }
@@ -91,13 +92,13 @@ func TestAccountCannotOccupyAllAttempts(t *testing.T) {
 	}
 	w.send(w.s.Account("eve@example.org", "secret"), 1, "eve@example.org", tarpits...)
 	r := w.runners[0]
-	w.await("all attempts that can start", func() bool {
+	waittest.Until(w, 2*time.Minute, "all attempts that can start", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return len(r.dests) == maxAttempts && r.running >= maxAttempts/2 && int(stalled.Load()) == r.running
 	})
 	w.sendTo(1, "bo@tarpit0.example")
-	w.await("another account's mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
+	waittest.Until(w, 2*time.Minute, "another account's mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
 	free()
 	if n := len(w.drained()); n != maxAttempts+1 {
 		t.Errorf("%d deliveries", n)
@@ -122,7 +123,7 @@ func TestProbeAfterDNSOutageAsksAgain(t *testing.T) {
 		}}
 	})
 	r := w.runners[0]
-	w.await("the outage", func() bool {
+	waittest.Until(w, 2*time.Minute, "the outage", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		d := r.dests["!hostile.example"]
@@ -134,7 +135,7 @@ func TestProbeAfterDNSOutageAsksAgain(t *testing.T) {
 		return true
 	})
 	r.wakeUp()
-	w.await("the untried entries", func() bool { return len(w.entries()) <= firstWindow })
+	waittest.Until(w, 2*time.Minute, "the untried entries", func() bool { return len(w.entries()) <= firstWindow })
 }
 
 // With the null sender, SPF authenticates the sending node's name, which the accepting node

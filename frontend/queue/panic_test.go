@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -19,11 +20,11 @@ func TestPanicInAttemptHoldsEntry(t *testing.T) {
 		return deliver()
 	}, func(c *Config) { c.ReplyTimeout = time.Second })
 	w.sendTo(1, "poison@example.net")
-	w.await("the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
+	waittest.Until(w, 2*time.Minute, "the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
 	w.sendTo(1, "bo@example.net")
-	w.await("the other delivery", func() bool { return len(w.entries()) == 1 })
+	waittest.Until(w, 2*time.Minute, "the other delivery", func() bool { return len(w.entries()) == 1 })
 	r := w.runners[0]
-	w.await("free slots", func() bool {
+	waittest.Until(w, 2*time.Minute, "free slots", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return r.running == 0 && len(r.active) == 0
@@ -41,7 +42,7 @@ func TestPanicInLookupDefersEntry(t *testing.T) {
 	w := newWorld(t)
 	w.start(1, accepting, func(c *Config) { c.Client = panickingResolver{} })
 	w.sendTo(1, "bo@example.net")
-	w.await("a finished attempt", func() bool {
+	waittest.Until(w, 2*time.Minute, "a finished attempt", func() bool {
 		e := w.entries()[0]
 		return e.Attempts > 0 && !e.Sending && e.Status[0] == mailstore.Pending
 	})

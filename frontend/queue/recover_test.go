@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -29,7 +30,7 @@ func TestRestartResumesOwnAttempts(t *testing.T) {
 		}
 	}
 	w.start(1, accepting, nil)
-	w.await("the two entries of node 1", func() bool { return len(w.entries()) <= 1 })
+	waittest.Until(w, 2*time.Minute, "the two entries of node 1", func() bool { return len(w.entries()) <= 1 })
 	if left := w.entries(); len(left) != 1 || left[0].To[0].Address != "foreign@example.net" || left[0].Attempts != 1 {
 		t.Errorf("the attempt of the other node was disturbed: %v", left)
 	}
@@ -47,7 +48,7 @@ func TestAbandonedAttemptsCountAsLost(t *testing.T) {
 		}
 	}
 	w.start(1, accepting, func(c *Config) { c.ReplyTimeout = time.Second })
-	w.await("the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
+	waittest.Until(w, 2*time.Minute, "the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
 }
 
 func TestRepeatedRestartsLeaveEntryToOthers(t *testing.T) {
@@ -76,7 +77,7 @@ func TestRestartWithoutMajoritySendsNothingTwice(t *testing.T) {
 	ctx, kill := context.WithCancel(t.Context())
 	defer kill()
 	go func() {
-		w.await("the lost Finish", func() bool { return refusals.Load() > 0 })
+		waittest.Until(w, 2*time.Minute, "the lost Finish", func() bool { return refusals.Load() > 0 })
 		kill()
 	}()
 	first := New(cfg)
@@ -87,7 +88,7 @@ func TestRestartWithoutMajoritySendsNothingTwice(t *testing.T) {
 	w.delivered = nil
 	w.start(1, accepting, func(c *Config) { c.Receipts = w.openReceipts(path) })
 	w.equal(w.drained(), "1 full@example.net")
-	w.await("the erasure of the receipts", func() bool { return len(w.openReceipts(path).Found) == 0 })
+	waittest.Until(w, 2*time.Minute, "the erasure of the receipts", func() bool { return len(w.openReceipts(path).Found) == 0 })
 }
 
 // After a long outage the claim has expired, and all nodes start at once.
@@ -102,7 +103,7 @@ func TestReceiptOutlivesItsClaim(t *testing.T) {
 	w.sendTo(1, "later@example.net")
 	w.start(1, accepting, func(c *Config) { c.ReplyTimeout = time.Hour })
 	r := w.runners[0]
-	w.await("node 1 to look at the entry", func() bool {
+	waittest.Until(w, 2*time.Minute, "node 1 to look at the entry", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		it := r.items[key{g, e.ID}]

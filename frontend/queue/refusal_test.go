@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/refusal"
 	"altmail.se/altmail/frontend/queue/smtpclient"
@@ -31,7 +32,7 @@ func refuse(m *smtpclient.Message, status smtpclient.Status, code string, cause 
 // awaitIdle waits until a runner has a paused destination and no attempt.
 func (w *world) awaitIdle(r *Runner) {
 	w.Helper()
-	w.await("the pause", func() bool {
+	waittest.Until(w, 2*time.Minute, "the pause", func() bool {
 		paused := r.Stats().Down > 0
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -61,7 +62,7 @@ func TestBlocklistedNodesLeaveMailToTheCleanOne(t *testing.T) {
 	r.mu.Lock()
 	r.dests["example.net"].until = time.Time{} // the probe is due
 	r.mu.Unlock()
-	w.await("the end of the alarm", func() bool {
+	waittest.Until(w, 2*time.Minute, "the end of the alarm", func() bool {
 		w.sendTo(1, "bo@example.net")
 		w.drained()
 		return len(r.Blocklistings()) == 0
@@ -83,7 +84,7 @@ func TestRateLimitPausesDestination(t *testing.T) {
 		return refuse(m, smtpclient.Deferred, "4.7.28", refusal.RateLimit)
 	}, nil)
 	r := w.runners[0]
-	w.await("the pause", func() bool { return r.Stats().Down == 1 })
+	waittest.Until(w, 2*time.Minute, "the pause", func() bool { return r.Stats().Down == 1 })
 	close(paused)
 	w.awaitIdle(r)
 	if n := tries.Load(); n > firstWindow {
@@ -109,7 +110,7 @@ func TestReleaseRenewsLifetime(t *testing.T) {
 	}, func(c *Config) { c.Retry, c.DelayNotice = []time.Duration{time.Minute, time.Hour}, 4*time.Hour })
 	_, _, err := w.s.Commit.ChangeQueue(t.Context(), commit.QueueRelease, lookup.QueueFilter{})
 	w.must(err)
-	w.await("the first attempt", func() bool { return w.runners[0].Stats().Results != [3]uint64{} })
+	waittest.Until(w, 2*time.Minute, "the first attempt", func() bool { return w.runners[0].Stats().Results != [3]uint64{} })
 	w.equal(w.notices())
 	if e := w.entries()[0]; e.Due-e.Released > 30*60*1000 {
 		t.Errorf("the retry is due %d ms after the release", e.Due-e.Released)
@@ -129,7 +130,7 @@ func (w *world) sendWithCause(n int, cause commit.Cause, envelope func(i int) ma
 		out.Cause = cause
 		_, _, err = w.s.Commit.Send(w.Context(), commit.NewOp(), &m, out, nil)
 		w.must(err)
-		w.await("the result", func() bool {
+		waittest.Until(w, 2*time.Minute, "the result", func() bool {
 			return !slices.ContainsFunc(w.entries(), func(e *lookup.Entry) bool { return e.Hold == mailstore.NotHeld })
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -46,7 +47,7 @@ func TestRouteRate(t *testing.T) {
 		w.sendTo(1, to)
 	}
 	r := w.runners[0]
-	w.await("two messages to leave and two to wait", func() bool {
+	waittest.Until(w, 2*time.Minute, "two messages to leave and two to wait", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		waiting := 0
@@ -138,9 +139,9 @@ func TestRouteRemovedDuringLookup(t *testing.T) {
 		slow.Client = c.Client
 		c.Client, c.OthersUp = slow, func() []cluster.NodeID { return []cluster.NodeID{{2}} }
 	})
-	w.await("the lookup", slow.asked.Load)
+	waittest.Until(w, 2*time.Minute, "the lookup", slow.asked.Load)
 	w.setRoutes()
-	w.await("the new routes", func() bool { return len(*w.runners[0].routes.Load()) == 0 })
+	waittest.Until(w, 2*time.Minute, "the new routes", func() bool { return len(*w.runners[0].routes.Load()) == 0 })
 	close(slow.proceed)
 	w.equal(w.drained(), "1 bo@example.net")
 }

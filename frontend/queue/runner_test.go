@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -163,21 +164,10 @@ func (w *world) entries() (all []*lookup.Entry) {
 	return all
 }
 
-func (w *world) await(what string, done func() bool) {
-	w.Helper()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(2 * time.Minute); !done(); <-tick.C {
-		if time.Now().After(deadline) {
-			w.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 // drained waits for an empty queue and returns the deliveries.
 func (w *world) drained() []string {
 	w.Helper()
-	w.await("an empty queue", func() bool { return len(w.entries()) == 0 })
+	waittest.Until(w, 2*time.Minute, "an empty queue", func() bool { return len(w.entries()) == 0 })
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.delivered)
@@ -271,7 +261,7 @@ func TestOneDelayNoticeThenBounce(t *testing.T) {
 		return answer(m, smtpclient.Deferred, "4.2.0")
 	}, func(c *Config) { c.Retry, c.DelayNotice = []time.Duration{time.Millisecond}, time.Millisecond })
 	w.sendTo(1, "bo@example.net")
-	w.await("five attempts", func() bool { return w.entries()[0].Attempts > 5 })
+	waittest.Until(w, 2*time.Minute, "five attempts", func() bool { return w.entries()[0].Attempts > 5 })
 	w.s.Advance(101 * time.Hour)
 	w.drained()
 	w.equal(w.notices(), "delayed 4.2.0", "failed 4.2.0")
@@ -308,9 +298,9 @@ func TestDeadDestinationIsNotTriedForEachEntry(t *testing.T) {
 		return o
 	}, nil)
 	r := w.runners[0]
-	w.await("the failure", func() bool { return r.Stats().Down == 1 })
+	waittest.Until(w, 2*time.Minute, "the failure", func() bool { return r.Stats().Down == 1 })
 	w.sendTo(1, "bo@example.net")
-	w.await("other mail", func() bool {
+	waittest.Until(w, 2*time.Minute, "other mail", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return r.stats.results[mailstore.Delivered].Load() == 1 && r.running == 0

@@ -14,6 +14,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -169,5 +170,5 @@ func TestForgeryFromLoopbackCausesWarning(t *testing.T) {
 	policy := mailauth.New(mailauth.Config{DNS: resolver, Timeout: time.Minute, Trusted: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}, Unconfirmed: true})
 	_, addr := start(t, &world{}, MX, func(c *Config) { c.Policy = policy })
 	dial(t, addr).talk("S: 220\nC: EHLO x\nS: 250\n" + dialogue("<a@x.example>", "<bo@here.example>", "From: info@bank.example", "250"))
-	eventually(t, "a warning", func() bool { return policy.ListWarnings() != nil })
+	waittest.Until(t, 20*time.Second, "a warning", func() bool { return policy.ListWarnings() != nil })
 }

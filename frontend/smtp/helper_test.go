@@ -3,14 +3,9 @@ package smtp
 import (
 	"bufio"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"errors"
-	"math/big"
 	"net"
 	"strings"
 	"sync"
@@ -18,6 +13,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -137,23 +134,7 @@ func (w *world) Scram(_ context.Context, user string) (*passwd.Verifier, sasl.Lo
 	return verifier(), nil, sasl.Identity{Account: 1, Address: "anna@here.example"}, nil
 }
 
-var testCert = sync.OnceValue(func() tls.Certificate {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		panic(err)
-	}
-	tmpl := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "mx.here.example"}, DNSNames: []string{"mx.here.example"},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &key.PublicKey, key)
-	if err != nil {
-		panic(err)
-	}
-	leaf, err := x509.ParseCertificate(der)
-	if err != nil {
-		panic(err)
-	}
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}
-})
+var testCert = sync.OnceValue(func() tls.Certificate { return certtest.New("mx.here.example") })
 
 func serverTLS() *tls.Config { return &tls.Config{Certificates: []tls.Certificate{testCert()}} }
 
@@ -202,7 +183,7 @@ func startOn(t testing.TB, w *world, role Role, change func(*Config), wrap func(
 			t.Errorf("Serve: %v", err)
 		}
 		// A BDAT whose client is gone ends beside its connection.
-		eventually(t, "memory is given back", func() bool { return s.Stats().Memory.Used == 0 })
+		waittest.Until(t, 20*time.Second, "memory is given back", func() bool { return s.Stats().Memory.Used == 0 })
 	})
 	return s, ln.Addr().String()
 }
@@ -302,15 +283,6 @@ func (c *client) startTLS() tls.ConnectionState {
 	}
 	c.use(tc)
 	return tc.ConnectionState()
-}
-
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not in time: %s", what)
-		}
-	}
 }
 
 // discard stores nothing.

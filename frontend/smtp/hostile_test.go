@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // greet connects to a server of any role and logs in where that is required.
@@ -58,7 +60,7 @@ func TestMinRateBetweenChunks(t *testing.T) {
 		c := greet(t, addr, MX)
 		c.begin("")
 		c.send("BDAT 1\r\nx")
-		eventually(t, "the connection is ended", func() bool {
+		waittest.Until(t, 20*time.Second, "the connection is ended", func() bool {
 			_, err := c.nc.Write([]byte(command))
 			return err != nil || !strings.HasPrefix(c.reply(), "250")
 		})

@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/session/membudget"
 )
 
@@ -153,6 +154,6 @@ func TestLimits(t *testing.T) {
 	b.want("220")
 	dial(t, addr).want("421 4.3.2", "EOF")
 	a.talk("C: QUIT\nS: 221\nS: EOF")
-	eventually(t, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
+	waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
 	dial(t, addr).want("220")
 }

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/session/proxyproto"
 )
 
@@ -70,7 +71,7 @@ func TestOnlyMessageDataIsFree(t *testing.T) {
 	go io.Copy(io.Discard, c.nc) //nolint:errcheck // the replies do not matter
 	// The server may close the connection at any time now.
 	go io.WriteString(c.nc, strings.Repeat("BDAT 1\r\nx"+strings.Repeat("NOOP\r\n", 1000), 50)) //nolint:errcheck // see above
-	eventually(t, "commands are slowed down", isSlowed)
+	waittest.Until(t, 20*time.Second, "commands are slowed down", isSlowed)
 }
 
 func TestAbandonedMessageCountsTowardsRate(t *testing.T) {
@@ -79,7 +80,7 @@ func TestAbandonedMessageCountsTowardsRate(t *testing.T) {
 	c.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250")
 	c.send("BDAT 1000\r\n" + strings.Repeat("x", 1000))
 	c.talk("S: 250\nC: RSET\nS: 250")
-	eventually(t, "its bytes are counted", func() bool {
+	waittest.Until(t, 20*time.Second, "its bytes are counted", func() bool {
 		_, err := s.config().limiter.checkRates(origin{network: "127.0.0.1"}, time.Now())
 		return err == errRate
 	})

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
+
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // LMTP answers for each recipient, and a sender that misses one answer sends the
@@ -73,7 +76,7 @@ func TestPieceOfChunk(t *testing.T) {
 	if err := c.nc.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "link is forgotten", func() bool { return s.Stats().Connections == 0 })
+	waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 0 })
 	if m := w.got(); len(m) != 0 {
 		t.Errorf("stored %q", m[0].raw)
 	}

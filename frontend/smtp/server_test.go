@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -214,7 +215,7 @@ func TestHandshakeDeadline(t *testing.T) {
 			c.talk("S: 220\nC: STARTTLS\nS: 220")
 		}
 		c.want("EOF")
-		eventually(t, "link is forgotten", func() bool { st := s.Stats(); return st.Connections == 0 && st.FailedHandshakes == 1 })
+		waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { st := s.Stats(); return st.Connections == 0 && st.FailedHandshakes == 1 })
 	}
 }
 
@@ -520,7 +521,7 @@ func TestPanic(t *testing.T) {
 	c.want("EOF")
 	c = dial(t, addr)
 	c.talk("S: 220\nC: QUIT\nS: 221")
-	eventually(t, "the panic is counted", func() bool { return boundary.Count(boundary.SMTP) > before })
+	waittest.Until(t, 20*time.Second, "the panic is counted", func() bool { return boundary.Count(boundary.SMTP) > before })
 }
 
 // The engine does not recover from a panic between commands, and knows nothing of handshakes.
@@ -549,7 +550,7 @@ func TestPanicInHandshake(t *testing.T) {
 		if err == nil {
 			t.Error("the handshake succeeded")
 		}
-		eventually(t, "the connection is released", func() bool { return s.Stats().Connections == 0 })
+		waittest.Until(t, 20*time.Second, "the connection is released", func() bool { return s.Stats().Connections == 0 })
 		if boundary.Count(boundary.SMTP) == before {
 			t.Error("the panic was not counted")
 		}

@@ -7,9 +7,11 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -80,6 +82,6 @@ func TestConnectionsOfOneAccount(t *testing.T) {
 		t.Errorf("%+v", stats)
 	}
 	first.talk("C: QUIT\nS: 221\nS: EOF")
-	eventually(t, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
+	waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
 	dial(t, addr).talk(logIn + "235")
 }

@@ -5,22 +5,19 @@ import (
 	"crypto/tls"
 	"encoding/xml"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/domain"
 )
-
-var update = flag.Bool("update", false, "rewrite the golden files")
 
 type oneChallenge struct{}
 
@@ -60,13 +57,9 @@ func TestDocuments(t *testing.T) {
 		{"/mail.mobileconfig?emailaddress=a%26b@customer.example", "application/x-apple-aspen-config", "mail.mobileconfig"},
 	} {
 		w := fetch(s, c.target)
-		if *update {
-			if err := os.WriteFile("testdata/"+c.file, w.Body.Bytes(), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if want, err := os.ReadFile("testdata/" + c.file); err != nil || w.Body.String() != string(want) || !strings.HasPrefix(w.Header().Get("Content-Type"), c.mediaType) {
-			t.Errorf("%s: %v, %v\n%s", c.target, err, w.Header(), w.Body)
+		goldentest.Check(t, "testdata/"+c.file, w.Body.Bytes())
+		if !strings.HasPrefix(w.Header().Get("Content-Type"), c.mediaType) {
+			t.Errorf("%s: %v", c.target, w.Header())
 		}
 	}
 	policy, _ := s.cfg.Provider().FormatPolicy()

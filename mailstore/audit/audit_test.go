@@ -1,12 +1,9 @@
 package audit
 
 import (
-	"bytes"
 	"context"
 	"encoding/hex"
 	"errors"
-	"flag"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -26,23 +24,10 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-var update = flag.Bool("update", false, "rewrite the golden bytes")
-
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, got, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, want) {
-		t.Errorf("%s is\n%s, golden\n%s", name, got, want)
-	}
+	goldentest.Check(t, path, got)
 }
 
 var sample = Event{

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // TestEnsureWokenByPush: the entry comes first, its body a little later.
@@ -122,14 +123,10 @@ func TestEnsureNotHere(t *testing.T) {
 // waitBubble waits for cond on the bubble's clock, for at most a minute of it.
 func waitBubble(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for range 60000 {
+	waittest.Until(t, time.Minute, what, func() bool {
 		synctest.Wait()
-		if cond() {
-			return
-		}
-		time.Sleep(time.Millisecond)
-	}
-	t.Fatalf("waited in vain for %s", what)
+		return cond()
+	})
 }
 
 // TestEnsureGone checks that only a durable state proves a body gone (R8). A body that nothing

@@ -5,18 +5,15 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"hash/crc32"
-	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
 
 // goldenSegment is a segment of three records in two batches.
 func goldenSegment() ([]byte, []indexEntry) {
@@ -89,18 +86,7 @@ func golden() map[string][]byte {
 func TestGolden(t *testing.T) {
 	for name, b := range golden() {
 		path := filepath.Join("testdata", name+".hex")
-		if *update {
-			if err := os.WriteFile(path, []byte(hex.Dump(b)), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := hex.Dump(b); got != string(want) {
-			t.Errorf("%s differs: got\n%s", name, got)
-		}
+		goldentest.Check(t, path, hex.Dump(b))
 	}
 }
 

@@ -1,11 +1,6 @@
 package body
 
-import (
-	"testing"
-	"time"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
-)
+import "github.com/cockroachdb/pebble/v2/vfs"
 
 // hookFS lets a test run something before each fdatasync of a segment, and
 // after each write to it.
@@ -41,17 +36,4 @@ func (f *hookFile) SyncData() error {
 		return err
 	}
 	return f.File.SyncData()
-}
-
-// waitFor polls until cond holds and fails the test when it does not within
-// ten seconds.
-func waitFor(t testing.TB, what string, cond func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for !cond() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
-		}
-		time.Sleep(100 * time.Microsecond)
-	}
 }

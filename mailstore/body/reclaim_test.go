@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 func reconcile(t testing.TB, s *Store, state *fakeState) {
@@ -29,7 +30,7 @@ func reconcile(t testing.TB, s *Store, state *fakeState) {
 func awaitIndexes(t testing.TB, s *Store) {
 	t.Helper()
 	g := only(t, s, 1)
-	waitFor(t, "index files", func() bool {
+	waittest.Until(t, time.Minute, "index files", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		for _, seg := range g.segs {

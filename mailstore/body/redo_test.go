@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // TestJournalSpares: small bodies need no segment sync, unlike large ones and the
@@ -135,7 +136,7 @@ func TestMarks(t *testing.T) {
 		})
 		if want < first+markEvery {
 			want += recHeaderLen + 60<<10
-			waitFor(t, "the writer to go on while the journal hangs", func() bool {
+			waittest.Until(t, time.Minute, "the writer to go on while the journal hangs", func() bool {
 				st, err := mem.Stat(path)
 				return err == nil && st.Size() >= want
 			})

@@ -8,10 +8,12 @@ import (
 	"io"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 func TestTableAgainstMap(t *testing.T) {
@@ -195,7 +197,7 @@ func TestGroupCommit(t *testing.T) {
 		put(d, r) // a second writer of the same body joins the first
 	}
 	g := only(t, s, 1)
-	waitFor(t, "the queue to fill", func() bool {
+	waittest.Until(t, time.Minute, "the queue to fill", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		joined := 0
@@ -212,13 +214,13 @@ func TestGroupCommit(t *testing.T) {
 			t.Errorf("a cancelled Put: %v", err)
 		}
 	})
-	waitFor(t, "the late one", func() bool {
+	waittest.Until(t, time.Minute, "the late one", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return len(g.queue) == n+1
 	})
 	cancel()
-	waitFor(t, "the late one to leave", func() bool {
+	waittest.Until(t, time.Minute, "the late one to leave", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return len(g.queue) == n
@@ -263,7 +265,7 @@ func TestCloseUnderPut(t *testing.T) {
 	<-entered
 	g := only(t, s, 1)
 	put()
-	waitFor(t, "the second one to wait", func() bool {
+	waittest.Until(t, time.Minute, "the second one to wait", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return len(g.queue) == 1
@@ -273,7 +275,7 @@ func TestCloseUnderPut(t *testing.T) {
 			t.Errorf("Close: %v", err)
 		}
 	})
-	waitFor(t, "the writer to hear of it", func() bool {
+	waittest.Until(t, time.Minute, "the writer to hear of it", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return g.closing && len(g.kick) == 0

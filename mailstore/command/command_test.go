@@ -3,8 +3,6 @@ package command
 import (
 	"encoding/hex"
 	"errors"
-	"flag"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,10 +11,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"altmail.se/altmail/cluster/goldentest"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
-
-var update = flag.Bool("update", false, "rewrite the golden bytes")
 
 func fillBytes(b byte, n int) []byte { return slices.Repeat([]byte{b}, n) }
 
@@ -215,18 +212,7 @@ func TestGolden(t *testing.T) {
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name+".hex")
-	if *update {
-		if err := os.WriteFile(path, []byte(hex.EncodeToString(got)+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if hex.EncodeToString(got) != strings.TrimSpace(string(want)) {
-		t.Errorf("%s is %x, golden %s", name, got, want)
-	}
+	goldentest.Check(t, path, hex.EncodeToString(got)+"\n")
 }
 
 func TestValidate(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -418,7 +419,7 @@ func TestDriverRuns(t *testing.T) {
 	if err := s.Commit.CloseAccount(ctx, a.ID()); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the purge", func() bool {
+	waittest.Until(t, time.Minute, "the purge", func() bool {
 		m, _ := s.MailState(a.Group())
 		return !needsPurge(t, m)
 	})

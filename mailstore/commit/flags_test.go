@@ -6,8 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
@@ -333,9 +335,9 @@ func TestTouchRecent(t *testing.T) {
 	for i := range 5000 {
 		s.Commit.TouchRecent(a, mailstore.MailboxID(i), 1)
 	}
-	waitFor(t, "the lost marks", func() bool { return s.Commit.Stats().LostTouches > 0 })
+	waittest.Until(t, time.Minute, "the lost marks", func() bool { return s.Commit.Stats().LostTouches > 0 })
 	s.Solo(a.Group()).Before(nil)
-	waitFor(t, "the mark", func() bool {
+	waittest.Until(t, time.Minute, "the mark", func() bool {
 		s.Commit.TouchRecent(a, m.ID, 2)
 		return mailbox(t, a, "INBOX").RecentFrom == 2
 	})

@@ -165,26 +165,3 @@ func apart(t testing.TB, s *storetest.Stack) (*lookup.Account, *lookup.Account) 
 	t.Fatal("all accounts are in one group")
 	return nil, nil
 }
-
-// waitFor polls until fn holds.
-func waitFor(t testing.TB, what string, fn func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !fn(); {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
-		}
-		time.Sleep(time.Millisecond)
-	}
-}
-
-// eventually waits for something that goes on in the background.
-func eventually(t testing.TB, what string, cond func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(30 * time.Second); !cond(); <-tick.C {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in 30 seconds: %s", what)
-		}
-	}
-}

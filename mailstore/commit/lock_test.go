@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -151,7 +152,7 @@ func TestLockAccount(t *testing.T) {
 		t.Errorf("%d messages are fresh", fresh)
 	}
 	l.s.Commit.Tidy(user)
-	eventually(t, "what came meanwhile is sealed anew after a login", func() bool { return l.reads(user, nil) == 452 })
+	waittest.Until(t, 30*time.Second, "what came meanwhile is sealed anew after a login", func() bool { return l.reads(user, nil) == 452 })
 	l.reads(l.s.Open(l.id), mailstore.ErrLocked)
 
 	// The lock outlives passwords, and new keys.

@@ -6,8 +6,10 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
@@ -91,7 +93,7 @@ func TestTheft(t *testing.T) {
 	group.Before(func(cluster.Proposal) error { return cluster.ErrUnavailable })
 	driver.Step(t.Context())
 	group.Before(nil)
-	eventually(t, "mail is sealed anew", func() bool {
+	waittest.Until(t, 30*time.Second, "mail is sealed anew", func() bool {
 		driver.Step(context.Background())
 		return setting() == "1"
 	})

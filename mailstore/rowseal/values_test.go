@@ -4,17 +4,14 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 )
-
-var update = flag.Bool("update", false, "write the golden files")
 
 func newKeys(t testing.TB, id uint64) Keys {
 	a, err := keyring.NewAccount(id)
@@ -152,16 +149,8 @@ func TestIdentifier(t *testing.T) {
 func TestMetadataGolden(t *testing.T) {
 	path := filepath.Join("testdata", "metadata.golden")
 	b := append([]byte{metadataVersion, 15}, "/shared/commentsome\x00value"...)
-	if *update {
-		if err := os.WriteFile(path, []byte(hex.EncodeToString(b)+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want, err := hex.DecodeString(strings.TrimSpace(string(text)))
+	text := goldentest.Read(t, path, hex.EncodeToString(b)+"\n")
+	want, err := hex.DecodeString(strings.TrimSpace(text))
 	if err != nil || !bytes.Equal(b, want) {
 		t.Fatalf("%x, %v", want, err)
 	}

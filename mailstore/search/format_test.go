@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -14,11 +12,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
 
 // goldenKeys seal by adding a mark: what they seal is always the same.
 type goldenKeys struct{}
@@ -38,11 +35,8 @@ func (goldenKeys) Open(dst []byte, kind keyring.Kind, object, sealed []byte) ([]
 func golden(t *testing.T, name string, got []byte) []byte {
 	t.Helper()
 	path := filepath.Join("testdata", name+".hex")
-	if *update {
-		noErr(t, os.WriteFile(path, []byte(hex.Dump(got)), 0o644))
-	}
 	var want []byte
-	for line := range strings.Lines(string(must[[]byte](t)(os.ReadFile(path)))) {
+	for line := range strings.Lines(goldentest.Read(t, path, hex.Dump(got))) {
 		if len(line) < 60 {
 			continue
 		}

@@ -3,12 +3,7 @@
 package guides
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
 	"log"
@@ -20,13 +15,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/letsencrypt/pebble/v2/ca"
 	"github.com/letsencrypt/pebble/v2/db"
 	"github.com/letsencrypt/pebble/v2/va"
 	"github.com/letsencrypt/pebble/v2/wfe"
 	"github.com/miekg/dns"
+
+	"altmail.se/altmail/cluster/certtest"
 )
 
 // The addresses are outside the ranges for documentation, which programs may refuse. No
@@ -210,22 +206,14 @@ func encodePEM(kind string, der []byte) string {
 // startAuthority serves pebble under the URL of Let's Encrypt.
 func (w *internet) startAuthority() {
 	t := w.t
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	must(t, err)
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "lab servers"}, DNSNames: []string{acmeHost, machines["outside"].fqdn},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	must(t, err)
-	w.servers = tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+	w.servers = certtest.New(acmeHost, machines["outside"].fqdn)
 
 	file, err := os.Create(workDir + "/pebble.log")
 	must(t, err)
 	logger, store := log.New(file, "", log.Ltime), db.NewMemoryStore()
 	issuer := ca.New(logger, store, "", "ecdsa", 0, 1, map[string]ca.Profile{"classic": {ValidityPeriod: 90 * 24 * 3600, PromoteCommonName: true}})
 	front := wfe.New(logger, store, va.New(logger, 80, 443, false, "127.0.0.1:53", store), issuer, []string{"letsencrypt.org"}, false, false, 1, 1)
-	writeFile(t, "/run/lab/roots.pem", encodePEM("CERTIFICATE", der)+string(issuer.GetRootCert(0).PEM()))
+	writeFile(t, "/run/lab/roots.pem", encodePEM("CERTIFICATE", w.servers.Leaf.Raw)+string(issuer.GetRootCert(0).PEM()))
 	listener, err := tls.Listen("tcp", net.JoinHostPort(acmeAddress, "443"), &tls.Config{Certificates: []tls.Certificate{w.servers}})
 	must(t, err)
 	pebble := front.Handler()

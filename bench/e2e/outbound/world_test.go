@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -41,11 +42,8 @@ func must(t *testing.T, err error) {
 // until waits for a condition.
 func until(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	// The pause follows the check, so slow checks do not overload a busy machine.
-	for end := time.Now().Add(patience); !cond(); <-time.After(400 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
+	if !waittest.Poll(patience, 400*time.Millisecond, cond) {
+		t.Fatalf("timed out waiting for %s", what)
 	}
 }
 

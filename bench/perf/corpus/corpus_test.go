@@ -5,23 +5,21 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
-	"flag"
 	"fmt"
 	"io"
 	"mime"
 	"mime/multipart"
 	"mime/quotedprintable"
 	"net/mail"
-	"os"
 	"strings"
 	"sync"
 	"testing"
 	"unicode/utf8"
 
 	"github.com/klauspost/compress/zstd"
-)
 
-var update = flag.Bool("update", false, "write testdata anew")
+	"altmail.se/altmail/cluster/goldentest"
+)
 
 // TestGolden: the same mix, seed and index give the same bytes on every machine and
 // forever, or figures of different days can't be compared.
@@ -37,19 +35,8 @@ func TestGolden(t *testing.T) {
 		}
 	}
 	const path = "testdata/golden.txt"
-	if *update {
-		if err := os.MkdirAll("testdata", 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if b.String() != string(want) {
+	want := goldentest.Read(t, path, b.String())
+	if b.String() != want {
 		t.Errorf("the corpus has changed; figures measured with it can't be compared with older ones.\ngot:\n%s\nwant:\n%s", b.String(), want)
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/cluster/certtest"
 )
 
 // TestMailbox fills, reads, flags and idles against servers that are not ours.
@@ -119,7 +120,7 @@ func TestAppend(t *testing.T) {
 func TestLogin(t *testing.T) {
 	list := accounts(2)
 	_, mem := newFakes(list...)
-	cert := certificate(t)
+	cert := certtest.NewServerConfig("localhost")
 	for _, mode := range []TLSMode{TLSNone, TLSStartTLS, TLSImplicit} {
 		cfg := cert
 		if mode == TLSNone {
@@ -151,7 +152,7 @@ func TestIdleMemory(t *testing.T) {
 	_, mem := newFakes(list...)
 	target := &Target{
 		Accounts: list, PIDs: func() []int { return []int{os.Getpid()} }, InsecureTLS: true,
-		IMAP: IMAP{Addrs: []string{listenIMAP(t, mem, certificate(t), true)}, TLS: TLSImplicit},
+		IMAP: IMAP{Addrs: []string{listenIMAP(t, mem, certtest.NewServerConfig("localhost"), true)}, TLS: TLSImplicit},
 	}
 	r, err := IdleMemory(t.Context(), target, IdleMemoryOptions{Connections: 40, Settle: time.Millisecond})
 	if err != nil {
@@ -170,7 +171,7 @@ func TestIdleCrowd(t *testing.T) {
 	list := accounts(2)
 	f, mem := newFakes(list...)
 	f.delivers = true
-	cert := certificate(t)
+	cert := certtest.NewServerConfig("localhost")
 	target := &Target{
 		Accounts: list, PIDs: func() []int { return []int{os.Getpid()} }, InsecureTLS: true,
 		IMAP:     IMAP{Addrs: []string{listenIMAP(t, mem, cert, true), listenIMAP(t, mem, cert, true)}, TLS: TLSImplicit},

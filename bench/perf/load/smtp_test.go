@@ -15,6 +15,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/certtest"
 )
 
 // TestDeliver checks that every sending mode delivers the right bytes to the right
@@ -41,7 +42,7 @@ func TestDeliver(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f, _ := newFakes()
-			cert := certificate(t)
+			cert := certtest.NewServerConfig("localhost")
 			target := &Target{Name: "fake", Accounts: accounts(3), InsecureTLS: true}
 			target.Delivery.TLS = c.tls
 			if c.lmtp {

@@ -5,19 +5,17 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"errors"
-	"flag"
 	"image/png"
 	"io"
 	"math"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
-)
 
-var update = flag.Bool("update", false, "write the golden files anew")
+	"altmail.se/altmail/cluster/goldentest"
+)
 
 // sample is a small comparison with everything that can happen: several rounds, a
 // failure, a peer that is not there, a workload that one peer lacks.
@@ -73,18 +71,7 @@ func sample() *Report {
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, want) {
-		t.Errorf("%s differs; got:\n%s", name, got)
-	}
+	goldentest.Check(t, path, got)
 }
 
 func TestGolden(t *testing.T) {

@@ -149,16 +149,16 @@ var rules = []rule{
 		never: []string{"time", "math/rand/...", "net/...", "os/...", "crypto/rand"},
 		why:   "every replica must apply an entry identically, without clock, randomness or host access",
 		except: map[string]string{
-			"mailstore/state/statetest -> os":           "test helpers read golden files",
 			"mailstore/state/statetest -> math/rand/v2": "test helpers draw commands",
 		},
 	},
 	{
-		name:  "the state imports neither keys nor replication",
-		from:  []string{"mailstore/state/..."},
-		never: []string{"./crypto/...", "./cluster/..."},
-		but:   []string{"./cluster", "./cluster/disk"},
-		why:   "a machine's decisions depend only on its rows and the entry",
+		name:   "the state imports neither keys nor replication",
+		from:   []string{"mailstore/state/..."},
+		never:  []string{"./crypto/...", "./cluster/..."},
+		but:    []string{"./cluster", "./cluster/disk"},
+		why:    "a machine's decisions depend only on its rows and the entry",
+		except: map[string]string{"mailstore/state/statetest -> cluster/goldentest": "test helpers read golden files"},
 	},
 	{
 		name:  "the generic machine and the directory know no mail commands",
@@ -220,16 +220,19 @@ var rules = []rule{
 	{
 		name:   "test helpers stay in tests",
 		from:   []string{"cmd/...", "frontend/...", "bench/..."},
-		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./frontend/provision/provisiontest"},
+		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./cluster/goldentest", "./cluster/waittest", "./cluster/certtest", "./frontend/provision/provisiontest"},
 		except: map[string]string{"frontend/provision/provisiontest -> mailstore/storetest": "it is a test helper too"},
 		why:    "they open stores without the guards of a node",
 	},
 	{
-		name:   "test helpers stay in tests (stores)",
-		from:   []string{"mailstore/...", "cluster/..."},
-		except: map[string]string{"mailstore/storetest -> mailstore/offload/offloadtest": "it is a test helper too"},
-		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest"},
-		why:    "they open stores without the guards of a node",
+		name: "test helpers stay in tests (stores)",
+		from: []string{"mailstore/...", "cluster/..."},
+		except: map[string]string{
+			"mailstore/storetest -> mailstore/offload/offloadtest": "it is a test helper too",
+			"mailstore/state/statetest -> cluster/goldentest":      "it is a test helper too",
+		},
+		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./cluster/goldentest", "./cluster/waittest", "./cluster/certtest"},
+		why:   "they open stores without the guards of a node",
 	},
 }
 

@@ -3,13 +3,11 @@ package dsn
 import (
 	"bufio"
 	"bytes"
-	"flag"
 	"io"
 	"mime"
 	"mime/multipart"
 	"net/mail"
 	"net/textproto"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -17,11 +15,10 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
-
-var update = flag.Bool("update", false, "rewrite the golden files")
 
 const original = "From: anna@example.org\r\nSubject: =?utf-8?q?Sm=C3=B6rg=C3=A5s?=\r\n on Friday\r\nMessage-ID: <1@example.org>\r\n\r\nSecret body.\r\n"
 
@@ -54,14 +51,7 @@ func TestGolden(t *testing.T) {
 	} {
 		got, path := Compose(r), "testdata/"+name+".eml"
 		check(t, r)
-		if *update {
-			if err := os.WriteFile(path, got, 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if want, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("%s differs (%v):\n%s", path, err, got)
-		}
+		goldentest.Check(t, path, got)
 	}
 }
 

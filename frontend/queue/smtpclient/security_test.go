@@ -24,6 +24,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/certtest"
 )
 
 const mx1 = "mx1.example.net"
@@ -33,11 +35,7 @@ func reissue(old, parent *tls.Certificate, change func(*x509.Certificate)) *tls.
 	template := *old.Leaf
 	template.RawSubject = nil
 	change(&template)
-	if parent == nil {
-		parent = &tls.Certificate{Leaf: &template, PrivateKey: old.PrivateKey}
-	}
-	der := must(x509.CreateCertificate(rand.Reader, &template, parent.Leaf, old.PrivateKey.(crypto.Signer).Public(), parent.PrivateKey))
-	return &tls.Certificate{Certificate: append([][]byte{der}, parent.Certificate...), PrivateKey: old.PrivateKey, Leaf: must(x509.ParseCertificate(der))}
+	return new(certtest.Sign(&template, parent, old.PrivateKey.(crypto.Signer)))
 }
 
 // negativeSerial edits the bytes, because package x509 does not create such a certificate.

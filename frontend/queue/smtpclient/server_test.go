@@ -4,8 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -20,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
@@ -33,16 +32,11 @@ func must[T any](v T, err error) T {
 
 // issue makes a certificate for names, or an authority if there is no parent.
 func issue(parent *tls.Certificate, valid time.Duration, names ...string) *tls.Certificate {
-	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: rand.Text()}, DNSNames: names, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 		NotBefore: time.Now().Add(-48 * time.Hour), NotAfter: time.Now().Add(valid), IsCA: parent == nil, BasicConstraintsValid: true,
 	}
-	if parent == nil {
-		parent = &tls.Certificate{Leaf: template, PrivateKey: key}
-	}
-	der := must(x509.CreateCertificate(rand.Reader, template, parent.Leaf, &key.PublicKey, parent.PrivateKey))
-	return &tls.Certificate{Certificate: append([][]byte{der}, parent.Certificate...), PrivateKey: key, Leaf: must(x509.ParseCertificate(der))}
+	return new(certtest.Issue(template, parent))
 }
 
 const day = 24 * time.Hour

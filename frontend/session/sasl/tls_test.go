@@ -2,34 +2,19 @@ package sasl
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
-	"math/big"
 	"net"
 	"testing"
-	"time"
+
+	"altmail.se/altmail/cluster/certtest"
 )
 
 func TestTLSBinding(t *testing.T) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	tmpl := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &key.PublicKey, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	leaf, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
+	cfg := certtest.NewServerConfig()
+	leaf := cfg.Certificates[0].Leaf
 	a, b := net.Pipe()
-	server := tls.Server(a, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}})
+	server := tls.Server(a, cfg)
 	client := tls.Client(b, &tls.Config{InsecureSkipVerify: true})
 	done := make(chan error, 1)
 	go func() { done <- client.Handshake() }()
@@ -48,7 +33,7 @@ func TestTLSBinding(t *testing.T) {
 			t.Errorf("%s: %x %v, %x %v", name, x, ok1, y, ok2)
 		}
 	}
-	if x, _ := s("tls-server-end-point"); !bytes.Equal(x, func() []byte { h := sha256.Sum256(der); return h[:] }()) {
+	if x, _ := s("tls-server-end-point"); !bytes.Equal(x, func() []byte { h := sha256.Sum256(leaf.Raw); return h[:] }()) {
 		t.Error("end point is not the hash of the certificate")
 	}
 	if _, ok := s("tls-unique"); ok {

@@ -8,7 +8,6 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -21,11 +20,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/pki"
 )
-
-var update = flag.Bool("update", false, "write the golden bytes")
 
 const testCluster = "00112233.1"
 
@@ -461,18 +459,7 @@ func TestGolden(t *testing.T) {
 		fmt.Fprintf(&b, "%s\n%s", g.name, hex.Dump(g.bytes))
 	}
 	path := filepath.Join("testdata", "formats.txt")
-	if *update {
-		if err := os.WriteFile(path, []byte(b.String()), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if b.String() != string(want) {
-		t.Errorf("the bytes have changed:\n%s", b.String())
-	}
+	goldentest.Check(t, path, b.String())
 	if got, err := parseTail(packTail(es), int64(len(pack))); err != nil || !slices.Equal(got, es) {
 		t.Errorf("pack: %v, %v", got, err)
 	}

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"io"
-	"os"
 	"path/filepath"
 	"reflect"
 	"testing"
@@ -14,26 +12,14 @@ import (
 	"filippo.io/age"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 )
-
-var update = flag.Bool("update", false, "write the golden bytes")
 
 // golden compares with, or writes, a hex dump.
 func golden(t *testing.T, name string, b []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, []byte(hex.Dump(b)), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if hex.Dump(b) != string(want) {
-		t.Errorf("%s: the bytes have changed:\n%s", name, hex.Dump(b))
-	}
+	goldentest.Check(t, path, hex.Dump(b))
 }
 
 func TestFrames(t *testing.T) {

@@ -4,17 +4,14 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"maps"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
-	"strings"
 	"testing"
-)
 
-var update = flag.Bool("update", false, "rewrite the golden bytes")
+	"altmail.se/altmail/cluster/goldentest"
+)
 
 // Sample is a row and an empty row of its kind to decode into.
 type Sample[R any] struct{ Row, Empty R }
@@ -28,13 +25,8 @@ func GoldenRows[R any](
 	for name, s := range samples {
 		b := encode(s.Row, nil)
 		path := filepath.Join("testdata", name+".hex")
-		if *update {
-			NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(b)+"\n"), 0o600))
-		}
-		want, err := os.ReadFile(path)
-		NoError(t, err)
-		Equal(t, name, hex.EncodeToString(b), strings.TrimSpace(string(want)))
-		err = decode(s.Empty, b)
+		goldentest.Check(t, path, hex.EncodeToString(b)+"\n")
+		err := decode(s.Empty, b)
 		if err != nil || !reflect.DeepEqual(s.Empty, s.Row) {
 			t.Errorf("%s came back as %+v, %v", name, s.Empty, err)
 		}

@@ -6,17 +6,16 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"flag"
 	"io"
 	"log/slog"
 	"net/netip"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -24,8 +23,6 @@ import (
 	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/mailstore/storetest"
 )
-
-var update = flag.Bool("update", false, "rewrite the golden files")
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -101,12 +98,7 @@ func TestOneReportFromAllNodes(t *testing.T) {
 		t.Fatalf("%d reports to %d addresses", len(ops), len(queued))
 	}
 	for name, got := range map[string]string{"testdata/report.txt": unpacked(t, queued["r@example.net"]), "testdata/shard.json": string(state)} {
-		if *update {
-			must(t, os.WriteFile(name, []byte(got), 0o644))
-		}
-		if want, err := os.ReadFile(name); err != nil || got != string(want) {
-			t.Errorf("%s differs (%v):\n%s", name, err, got)
-		}
+		goldentest.Check(t, name, got)
 	}
 	clear(queued)
 	if must(t, a.Step(t.Context())); len(queued) != 0 {

@@ -8,14 +8,12 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
-	"os"
 	"regexp"
 	"strings"
 	"sync/atomic"
@@ -24,14 +22,13 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore/storetest"
 )
-
-var update = flag.Bool("update", false, "rewrite the golden files")
 
 // world is a cluster whose nodes share one store, one clock and one queue.
 type world struct {
@@ -160,12 +157,7 @@ func TestOneReportFromAllNodes(t *testing.T) {
 		t.Errorf("the next leader wrote %d log entries, want 1", n)
 	}
 	for name, got := range map[string]string{"testdata/report.txt": w.only(), "testdata/shard.json": string(state)} {
-		if *update {
-			w.must(os.WriteFile(name, []byte(got), 0o644))
-		}
-		if want, err := os.ReadFile(name); err != nil || got != string(want) {
-			t.Errorf("%s differs (%v):\n%s", name, err, got)
-		}
+		goldentest.Check(t, name, got)
 	}
 	clear(w.queued)
 	if n := w.after(1, late, next, a) + w.after(24, next); n != 0 || len(w.queued) != 0 {
