@@ -2,6 +2,7 @@ package body
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"iter"
 	"sync"
@@ -40,6 +41,7 @@ type backfill struct {
 	live    Live
 	scan    int // counts scans begun
 	cursor  cluster.BodyID
+	found   uint64 // bytes that the scan has found missing up to the cursor
 	after   uint64 // the scan waits until this index is applied
 	scanned bool   // the scan has come to the end
 	begun   bool   // Reconcile was called: pins are in place
@@ -65,6 +67,7 @@ func (b *backfill) init() {
 // restartScan begins the scan again; called with the lock.
 func (b *backfill) restartScan() {
 	b.scan++
+	b.found = 0
 	b.scanned, b.cursor = false, cluster.BodyID{}
 }
 
@@ -245,6 +248,7 @@ func (g *group) scanLive(ctx context.Context) error {
 	b.mu.Lock()
 	live := b.live
 	cursor := b.cursor
+	found := b.found
 	scan := b.scan
 	idle := b.scanned || live == nil || index < b.after
 	b.mu.Unlock()
@@ -263,10 +267,11 @@ func (g *group) scanLive(ctx context.Context) error {
 		g.mu.Unlock()
 		if !here {
 			if b.len() >= b.limit {
-				b.pauseScan(scan, cursor)
+				b.pauseScan(scan, cursor, found)
 				return nil
 			}
 			b.add(g.s, max(index, 1), false, ref)
+			found += uint64(ref.Size)
 		}
 		cursor = ref.ID
 	}
@@ -280,12 +285,36 @@ func (g *group) scanLive(ctx context.Context) error {
 
 // pauseScan notes where a scan stopped because the queue is full, unless another
 // has begun meanwhile.
-func (b *backfill) pauseScan(scan int, cursor cluster.BodyID) {
+func (b *backfill) pauseScan(scan int, cursor cluster.BodyID, found uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.scan == scan {
 		b.cursor = cursor
+		b.found = found
 	}
+}
+
+// estimateMissing returns the bytes of the missing bodies. Ids are hashes, so the part that a paused
+// scan has seen is a fair sample of the rest.
+func (b *backfill) estimateMissing() (size uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, l := range b.missing {
+		size += uint64(l.ref.Size)
+	}
+	seen := float64(binary.BigEndian.Uint64(b.cursor[:])) / (1 << 64)
+	if b.scanned || seen == 0 {
+		return size
+	}
+	return size + uint64(float64(b.found)*(1-seen)/seen)
+}
+
+// EstimateMissing returns about how many bytes of bodies this node still has to fetch.
+func (s *Store) EstimateMissing() (size uint64) {
+	for _, g := range s.sortedGroups() {
+		size += g.back.estimateMissing()
+	}
+	return size
 }
 
 // Complete implements cluster.Gate: every body that the group's state refers to

@@ -35,13 +35,13 @@ func (g *group) callFetch(ctx context.Context, peer cluster.NodeID, index uint64
 const unknownSize = 64 << 10
 
 // bundleSize returns how many of refs are asked for at once, and their bytes.
-func bundleSize(refs []cluster.BodyRef) (n int, total int64) {
+func bundleSize(refs []cluster.BodyRef, limit int64) (n int, total int64) {
 	for n < len(refs) && n < maxItems {
 		size := int64(refs[n].Size)
 		if size == 0 {
 			size = unknownSize
 		}
-		if n > 0 && total+size > maxRange {
+		if n > 0 && total+size > limit {
 			break
 		}
 		total += size
@@ -56,8 +56,13 @@ func bundleSize(refs []cluster.BodyRef) (n int, total int64) {
 func (g *group) fetchInto(
 	ctx context.Context, sem *semaphore.Weighted, peer cluster.NodeID, index uint64, want []cluster.BodyRef,
 ) (left []cluster.BodyRef, err error) {
+	isBackfill := sem == g.s.net.backPulls
 	for len(want) > 0 {
-		n, total := bundleSize(want)
+		limit := int64(maxRange)
+		if isBackfill {
+			limit = g.s.net.backBundle.Load()
+		}
+		n, total := bundleSize(want, limit)
 		bundle, rest := want[:n], want[n:]
 		weight := min(total, g.s.opts.MaxPullBytes)
 		if err := sem.Acquire(ctx, weight); err != nil {
@@ -66,7 +71,8 @@ func (g *group) fetchInto(
 		began := time.Now()
 		again, missed, err := g.fetchBundle(ctx, peer, index, bundle)
 		sem.Release(weight)
-		if sem == g.s.net.backPulls {
+		if isBackfill {
+			g.s.net.backBundle.Store(adaptBundle(limit, time.Since(began)))
 			pauseBackfill(ctx, time.Since(began))
 		}
 		left = append(left, missed...)
@@ -76,6 +82,21 @@ func (g *group) fetchInto(
 		want = append(again, rest...)
 	}
 	return left, nil
+}
+
+// minBundle is the first and lowest limit on the bytes of a bundle of the backfill.
+const minBundle = maxRange / 8
+
+// adaptBundle returns the limit for the backfill's next bundle, so that one takes at most about two
+// seconds. On a narrow link, a full one would show no progress for long, or exceed callTimeout.
+func adaptBundle(limit int64, took time.Duration) int64 {
+	switch {
+	case took < time.Second:
+		return min(2*limit, maxRange)
+	case took > 2*time.Second:
+		return max(limit/2, minBundle)
+	}
+	return limit
 }
 
 // maxYield bounds a backfill pause. Work that took longer was waiting for a peer.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -22,6 +23,7 @@ const (
 type network struct {
 	s                               *Store
 	gatePulls, readPulls, backPulls *semaphore.Weighted // bytes in memory
+	backBundle                      atomic.Int64        // see adaptBundle
 
 	mu    sync.Mutex
 	lanes map[cluster.NodeID]*lane
@@ -38,6 +40,7 @@ func (n *network) init(s *Store) {
 	n.gatePulls = semaphore.NewWeighted(s.opts.MaxPullBytes)
 	n.readPulls = semaphore.NewWeighted(s.opts.MaxPullBytes)
 	n.backPulls = semaphore.NewWeighted(s.opts.MaxPullBytes)
+	n.backBundle.Store(minBundle)
 	n.lanes = make(map[cluster.NodeID]*lane)
 	n.unref = make(map[unrefKey]uint64)
 }
@@ -75,6 +78,7 @@ func (n *network) laneTo(peer cluster.NodeID) *lane {
 func (n *network) close() {
 	n.mu.Lock()
 	lanes := n.lanes
+	n.backBundle.Store(minBundle)
 	n.lanes = make(map[cluster.NodeID]*lane)
 	n.mu.Unlock()
 	for _, l := range lanes {

@@ -252,3 +252,10 @@ func (s *Store) AccountLimit(group cluster.GroupID) uint64 {
 
 // smallAccount is the size up to which AccountLimit never stops an account.
 const smallAccount = 16 << 20
+
+// MeasureDisk returns the free and total bytes of the file system, from a recent measurement. Both are
+// 0 if they are unknown.
+func (s *Store) MeasureDisk() (free, total uint64) {
+	free, total, _ = s.space.freeBytes()
+	return free, total
+}
