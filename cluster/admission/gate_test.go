@@ -356,7 +356,7 @@ func TestNoDescriptors(t *testing.T) {
 		if !p.connect("192.0.2.2").isOpen() || !customer.isOpen() || stranger.isOpen() {
 			t.Errorf("the customer is served: %t; the stranger: %t", customer.isOpen(), stranger.isOpen())
 		}
-		if w := p.gate.ListWarnings(); len(w) != 1 || !strings.Contains(w[0], "run out of file descriptors") {
+		if w := p.gate.ListWarnings(); len(w) != 1 || !strings.Contains(w[0].Text, "run out of file descriptors") {
 			t.Errorf("warnings: %q", w)
 		}
 	})

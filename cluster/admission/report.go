@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"altmail.se/altmail/cluster/condition"
 )
 
 // Limit identifies a limit in the log and in metrics.
@@ -70,11 +72,11 @@ func (g *Gate) reportLimit(l Limit, client netip.Addr) {
 
 const raiseDescriptors = "raise LimitNOFILE (systemctl edit altmail) and restart it"
 
-// describeLimit returns a sentence about the node. Its example is in a form that causes no new alert.
+// describeLimit returns a sentence about the node.
 func (g *Gate) describeLimit(l Limit, client netip.Addr) string {
 	limits := g.cfg.Limits()
 	ports := g.cfg.Ports
-	advice := g.cfg.Advice
+	advice := g.cfg.Advice + "; ss -tn lists the connections"
 	switch l {
 	case LimitAddress:
 		return fmt.Sprintf("an address (such as %s) has reached its limit of %d connections without a login on %s; %s", client, limits.PerAddress, ports, advice)
@@ -91,10 +93,11 @@ func (g *Gate) describeLimit(l Limit, client netip.Addr) string {
 }
 
 // ListWarnings returns a line of cluster status for each limit that was hit in the last two minutes.
-func (g *Gate) ListWarnings() (lines []string) {
+func (g *Gate) ListWarnings() (lines []condition.Condition) {
 	for l, r := range g.readReports() {
 		if r.count > 0 && time.Since(r.last) < warnFor {
-			lines = append(lines, g.describeLimit(Limit(l), r.client))
+			subject := Limit(l).String() + " on " + g.cfg.Ports
+			lines = append(lines, limitReached.New(subject, "%s", g.describeLimit(Limit(l), r.client)))
 		}
 	}
 	return lines

@@ -15,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"altmail.se/altmail/cluster/condition"
 )
 
 // Part names a kind of work that has a boundary. It is the label of the metric.
@@ -165,20 +167,16 @@ func Count(part Part) uint64 {
 	return histories[part].count
 }
 
-// ListWarnings returns a line for cluster status if there was a panic in the last day.
-func ListWarnings() []string {
+// ListWarnings returns a line of cluster status for each part that had a panic in the last day.
+func ListWarnings() (out []condition.Condition) {
 	mu.Lock()
 	defer mu.Unlock()
-	var recent []string
 	for _, part := range Parts {
 		h := histories[part]
 		if h.count > 0 && time.Since(h.last) < warnFor {
-			recent = append(recent, string(part))
+			out = append(out, panicked.New(string(part), "a bug caused a panic in the last day (%s); the node keeps serving. "+
+				"Report the bug with the output of journalctl -u altmail -g panic", part))
 		}
 	}
-	if len(recent) == 0 {
-		return nil
-	}
-	return []string{"a bug caused a panic in the last day (" + strings.Join(recent, ", ") + "); the node keeps serving. " +
-		"Report the bug with the output of journalctl -u altmail -g panic"}
+	return out
 }

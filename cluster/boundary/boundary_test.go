@@ -68,7 +68,7 @@ func TestWarningEndsAndLogIsBounded(t *testing.T) {
 			t.Errorf("count %d, log %s", Count(Search), log)
 		}
 		warnings := ListWarnings()
-		if len(warnings) != 1 || !strings.Contains(warnings[0], "(search)") {
+		if len(warnings) != 1 || !strings.Contains(warnings[0].Text, "(search)") {
 			t.Errorf("warnings: %q", warnings)
 		}
 		<-time.After(warnFor)

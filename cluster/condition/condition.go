@@ -6,6 +6,7 @@
 package condition
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -29,6 +30,9 @@ const (
 type Condition struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
+	// Node is the name of the node that it is about, or empty for the whole cluster. A node leaves
+	// it empty in its own report.
+	Node string `json:"node,omitempty"`
 	// Subject distinguishes the conditions of one code, such as by a job's name or a domain. It
 	// stays the same while the condition lasts.
 	Subject string `json:"subject,omitempty"`
@@ -45,6 +49,12 @@ type Kind struct {
 	// Meaning and Remedy are sentences in Markdown, for the generated reference.
 	Meaning string
 	Remedy  string
+	// Restriction, if set, is a clause that says which part of the service users lack. The first
+	// line of the status has it while the cluster, or every node that answers, has the condition.
+	Restriction string
+	// ComparesNodes is set if the condition results from the reports of several nodes. Its absence
+	// proves nothing while a node is down.
+	ComparesNodes bool
 }
 
 // kinds is written only while packages are initialized.
@@ -70,4 +80,28 @@ func ListKinds() []Kind {
 // New returns a condition of this kind. Its text is formatted as by fmt.Sprintf.
 func (k Kind) New(subject, format string, args ...any) Condition {
 	return Condition{Code: k.Code, Severity: k.Severity, Subject: subject, Text: fmt.Sprintf(format, args...)}
+}
+
+// FindKind returns the kind of a code. It is zero for a code that only a newer version defines.
+func FindKind(code Code) Kind { return kinds[code] }
+
+// WithNode returns the condition as one about the named node.
+func (c Condition) WithNode(name string) Condition {
+	c.Node = name
+	return c
+}
+
+// ListTexts returns the texts of the conditions. If severities are given, it leaves out the others.
+func ListTexts(conditions []Condition, only ...Severity) (texts []string) {
+	for _, c := range conditions {
+		if len(only) == 0 || slices.Contains(only, c.Severity) {
+			texts = append(texts, c.Text)
+		}
+	}
+	return texts
+}
+
+// Compare orders conditions by code, node and subject.
+func Compare(a, b Condition) int {
+	return cmp.Or(cmp.Compare(a.Code, b.Code), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Subject, b.Subject))
 }

@@ -103,7 +103,7 @@ func (m *Manager) beginGroup(ctx context.Context, g cluster.GroupID) (_ cluster.
 	}
 	// The group's time starts at a node's clock and never goes back (H21).
 	if problems := ClockProblems(m.Reports(ctx)); len(problems) > 0 {
-		return g, false, fmt.Errorf("%w: %s", cluster.ErrRefused, problems[0])
+		return g, false, fmt.Errorf("%w: %s", cluster.ErrRefused, problems[0].Text)
 	}
 	// The directory's voters have just shown that they have a majority.
 	servers, err := dir.Servers()
@@ -148,7 +148,7 @@ func (m *Manager) describeForming(ctx context.Context, g cluster.GroupID) (strin
 	}
 	voters := 0
 	for _, n := range nodes {
-		gr, _ := reports[n.ID].group(g)
+		gr, _ := reports[n.ID].FindGroup(g)
 		at := slices.IndexFunc(servers, func(s Server) bool { return s.ID == gr.ServerID })
 		if at < 0 || !hasCaughtUp(gr, own) || gr.Applied < own.Applied {
 			return fmt.Sprintf("node %s to join the group", n.Name), nil
@@ -201,7 +201,7 @@ func (m *Manager) isAwaitedVoter(id cluster.NodeID, report NodeReport) (bool, er
 		return false, err
 	}
 	for g, voters := range forming {
-		if _, hosts := report.group(g); !hosts && len(voters) == 2 && slices.Contains(voters, id) {
+		if _, hosts := report.FindGroup(g); !hosts && len(voters) == 2 && slices.Contains(voters, id) {
 			return true, nil
 		}
 	}
@@ -223,7 +223,7 @@ func (m *Manager) awaitFormingGroups(ctx context.Context) error {
 	allRun := func() bool {
 		for id, report := range m.Reports(limited) {
 			for g, voters := range forming {
-				gr, _ := report.group(g)
+				gr, _ := report.FindGroup(g)
 				mustRun := id == m.Self || slices.Contains(voters, id)
 				if mustRun && gr.Applied == 0 {
 					return false

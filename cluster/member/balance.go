@@ -119,7 +119,7 @@ func preferredLeader(
 		first := int(uint64(g) % uint64(len(voters)))
 		s := voters[(first+i)%len(voters)]
 		n, member := findNode(nodes, s.Node)
-		gr, answers := reports[s.Node].group(g)
+		gr, answers := reports[s.Node].FindGroup(g)
 		stays := member && !n.Leaving
 		isCurrent := answers && gr.ServerID == s.ID && hasCaughtUp(gr, leader)
 		if !stays || !isCurrent || oneWay[s.Node] {

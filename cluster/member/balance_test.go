@@ -7,12 +7,15 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 // ail makes nodes report themselves as degraded.
 func (w *world) ail(nodes ...byte) {
 	for _, n := range nodes {
-		w.on[nid(n)].m.Degraded = func() []string { return []string{"its disk is nearly full"} }
+		w.on[nid(n)].m.Conditions = func() []condition.Condition {
+			return []condition.Condition{condition.DiskNearlyFull.New("", "its disk is nearly full")}
+		}
 	}
 }
 

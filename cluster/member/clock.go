@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 // maxSkew is the difference between two nodes' clocks from which the operator is warned.
@@ -47,7 +48,7 @@ func isClockOff(r NodeReport, offsets []time.Duration) bool {
 
 // ClockProblems returns lines for cluster status if the nodes' clocks differ by 5 s or more, or
 // have jumped ahead of entry time, which ignores clock jumps (H21).
-func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
+func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []condition.Condition) {
 	if offsets, skew := clockOffsets(reports); skew >= maxSkew {
 		var nodes []string
 		for _, r := range reports {
@@ -55,7 +56,7 @@ func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 			nodes = append(nodes, fmt.Sprintf("%s %+.0fs", r.Name, fromMedian.Round(time.Second).Seconds()))
 		}
 		slices.Sort(nodes)
-		lines = append(lines, fmt.Sprintf("the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in docs/failures.md (timedatectl)",
+		lines = append(lines, clocksDiffer.New("", "the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in docs/failures.md (timedatectl)",
 			skew.Round(time.Second), strings.Join(nodes, ", ")))
 	}
 	var lag time.Duration
@@ -65,7 +66,7 @@ func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 		}
 	}
 	if lag > 0 {
-		lines = append(lines, fmt.Sprintf("the clocks have jumped %s ahead of the cluster's time: correct them, or if they are right, run altmail cluster confirm-time", lag))
+		lines = append(lines, clocksJumped.New("", "the clocks have jumped %s ahead of the cluster's time: correct them, or if they are right, run altmail cluster confirm-time", lag))
 	}
 	return lines
 }
@@ -80,7 +81,7 @@ func (m *Manager) noteClocks(o *observations, reports map[cluster.NodeID]NodeRep
 		m.Log.Info("the clocks agree again")
 		o.clocksLogged = time.Time{}
 	case len(problems) > 0 && now.Sub(o.clocksLogged).Abs() >= outageRepeat:
-		m.Log.Warn("a clock is wrong", "problem", strings.Join(problems, "; "))
+		m.Log.Warn("a clock is wrong", "problem", strings.Join(condition.ListTexts(problems), "; "))
 		o.clocksLogged = now
 	}
 }

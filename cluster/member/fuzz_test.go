@@ -13,7 +13,7 @@ import (
 // FuzzServe sends arbitrary member requests. The server never panics, answers in JSON,
 // and removes only nodes that are marked as leaving.
 func FuzzServe(f *testing.F) {
-	for _, op := range []string{"report", "listed", "transfer", "digests", "counts", "hold", "goodbye", "none"} {
+	for _, op := range []string{"report", "listed", "transfer", "digests", "counts", "hold", "goodbye", "state-size", "none"} {
 		for _, arg := range []string{`null`, `0`, `"` + nid(2).String() + `"`, `{"group":1,"to":"` + nid(2).String() + `"}`, `[1,2,4294967295]`} {
 			f.Add([]byte(`{"op":"` + op + `","arg":` + arg + `}`))
 		}

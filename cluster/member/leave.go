@@ -94,7 +94,7 @@ func countRemainingVoters(
 			continue
 		}
 		rest.voters++
-		gr, ok := reports[s.Node].group(g)
+		gr, ok := reports[s.Node].FindGroup(g)
 		if !ok || gr.ServerID != s.ID {
 			continue
 		}
@@ -245,7 +245,7 @@ func (m *Manager) isInNoGroup(ctx context.Context) bool {
 	for _, g := range groups {
 		leaders, counting := 0, 0
 		for id, rep := range reports {
-			gr, ok := rep.group(g)
+			gr, ok := rep.FindGroup(g)
 			if !ok || !gr.Leads || id == m.Self {
 				continue
 			}
@@ -405,7 +405,7 @@ func countVotersBeside(
 			continue
 		}
 		voters++
-		report, ok := reports[s.Node].group(g)
+		report, ok := reports[s.Node].FindGroup(g)
 		if s.Node != id && ok && report.ServerID == s.ID {
 			othersUp++
 		}

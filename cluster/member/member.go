@@ -12,6 +12,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -119,7 +120,11 @@ type GroupReport struct {
 	First    uint64          `json:"first"` // oldest entry in the log
 	Last     uint64          `json:"last"`
 	Complete bool            `json:"complete"`
-	Alarm    string          `json:"alarm,omitempty"`
+	// Alarm and AlarmCode are the text and code of the replica's problem. Version 0.1.0 sends no code.
+	Alarm     string         `json:"alarm,omitempty"`
+	AlarmCode condition.Code `json:"alarm_code,omitempty"`
+	// Fetched is how many bytes have arrived of a state that is being copied.
+	Fetched uint64 `json:"fetched,omitempty"`
 	// ClockLag is how far entry time is behind the leader's clock, in whole minutes. Other
 	// nodes report 0.
 	ClockLag time.Duration `json:"clock_lag,omitempty"`
@@ -171,10 +176,11 @@ type Config struct {
 	// cluster's keys; an error withholds them. It is also called, with refused set, for
 	// a node that knows the secret of a token bound to another node.
 	Trust func(ctx context.Context, name string, refused bool) error
-	// Degraded, if set, returns this node's problems outside its groups.
-	Degraded func() []string
-	// Warnings, if set, returns this node's warnings, which do not affect leadership.
-	Warnings func() []string
+	// Conditions, if set, returns this node's conditions outside its groups. While one of them is a
+	// problem, other nodes are preferred as leaders.
+	Conditions func() []condition.Condition
+	// Gauges, if set, measures this node for cluster status.
+	Gauges Gauges
 	// Settings, if set, is included in this node's report.
 	Settings func() Settings
 	// Public is included in this node's report.
@@ -195,6 +201,8 @@ type Manager struct {
 	kick chan struct{}
 	stop context.CancelFunc
 	done sync.WaitGroup
+
+	copies copyMeter
 
 	now func() time.Time
 	// process is random and distinguishes this process from a clone of the node.

@@ -430,7 +430,7 @@ func (m *Manager) reconcileGroup(
 		if !s.Voter || s.Node == m.Self {
 			continue
 		}
-		if gr, ok := reports[s.Node].group(r.ID()); ok && gr.ServerID != s.ID {
+		if gr, ok := reports[s.Node].FindGroup(r.ID()); ok && gr.ServerID != s.ID {
 			if err := m.checkRemovalRisk(ctx, s.Node, []cluster.GroupID{r.ID()}, nil); err != nil {
 				return false, err
 			}
@@ -484,7 +484,7 @@ func (m *Manager) advanceNewcomer(
 		if n.Leaving || (inGroup && s.Voter) {
 			continue
 		}
-		gr, hosts := reports[n.ID].group(r.ID())
+		gr, hosts := reports[n.ID].FindGroup(r.ID())
 		switch {
 		case !hosts:
 			continue // it does not answer, or does not run the group yet
@@ -556,7 +556,7 @@ func (m *Manager) isKnownToVoters(id cluster.NodeID, servers []Server, reports m
 			continue
 		}
 		voters++
-		d, ok := reports[s.Node].group(cluster.Directory)
+		d, ok := reports[s.Node].FindGroup(cluster.Directory)
 		if !ok {
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 // request is a membership call. These are few and small, so they are JSON. The answer is the
@@ -28,9 +29,15 @@ type NodeReport struct {
 	Groups  []GroupReport  `json:"groups"`
 	// Process is a random value that changes with every start.
 	Process string `json:"process,omitempty"`
-	// Degraded lists the node's problems outside its groups.
+	// Conditions are those of the node outside its groups.
+	Conditions []condition.Condition `json:"conditions,omitempty"`
+	// Usage is nil in a report of version 0.1.0.
+	Usage *Usage `json:"usage,omitempty"`
+	// Copies describes what the node is still copying from the others.
+	Copies Copies `json:"copies,omitzero"`
+	// Degraded and Warnings repeat the texts of the problems and warnings among Conditions. Version
+	// 0.1.0 sends and reads only these.
 	Degraded []string `json:"degraded,omitempty"`
-	// Warnings lists what needs the operator but does not keep the node from leading.
 	Warnings []string `json:"warnings,omitempty"`
 	Public   Public   `json:"public,omitzero"`
 	// Settings describes the settings that the node applies.
@@ -72,7 +79,8 @@ type Origin struct {
 	Address netip.Addr `json:"address,omitzero"` // zero: the system chooses
 }
 
-func (r NodeReport) group(g cluster.GroupID) (GroupReport, bool) {
+// FindGroup returns the node's report of a group.
+func (r NodeReport) FindGroup(g cluster.GroupID) (GroupReport, bool) {
 	for _, x := range r.Groups {
 		if x.Group == g {
 			return x, true
@@ -99,18 +107,20 @@ func (m *Manager) Report() NodeReport {
 	if own := m.ownRoundTrips.Load(); own != nil {
 		r.RoundTrips = *own
 	}
-	if m.Degraded != nil {
-		r.Degraded = m.Degraded()
+	if m.Gauges != nil {
+		usage := m.Gauges.MeasureUsage()
+		r.Usage = &usage
+		r.Copies = m.copies.measureCopies(r.Groups, m.Gauges)
 	}
 	if m.Settings != nil {
 		r.Settings = m.Settings()
 	}
-	if m.Warnings != nil {
-		r.Warnings = m.Warnings()
+	_, r.Conditions = m.Clones()
+	if m.Conditions != nil {
+		r.Conditions = append(r.Conditions, m.Conditions()...)
 	}
-	if _, warning := m.Clones(); warning != "" {
-		r.Degraded = append(r.Degraded, warning)
-	}
+	r.Degraded = condition.ListTexts(r.Conditions, condition.Problem)
+	r.Warnings = condition.ListTexts(r.Conditions, condition.Warning)
 	return r
 }
 
@@ -201,6 +211,8 @@ func (m *Manager) runOperation(ctx context.Context, from cluster.NodeID, r reque
 		return nil, m.serveConfirmTime(ctx, r.Arg)
 	case "counts":
 		return m.serveCounts(r.Arg)
+	case "state-size":
+		return m.serveStateSize(r.Arg)
 	case "goodbye":
 		return nil, m.serveGoodbye(ctx, from)
 	}

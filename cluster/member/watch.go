@@ -3,12 +3,12 @@ package member
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 // ErrClone stops a process whose node is already running elsewhere.
@@ -71,7 +71,7 @@ func isAtRest(own []GroupReport, r NodeReport) bool {
 		return false
 	}
 	for _, g := range own {
-		theirs, ok := r.group(g.Group)
+		theirs, ok := r.FindGroup(g.Group)
 		if !ok || !theirs.Complete || theirs.Alarm != "" {
 			return false
 		}
@@ -163,15 +163,17 @@ func (m *Manager) noteSilent(o *observations, silent []cluster.NodeID, now time.
 
 // OneWayProblems returns a line for cluster status for each node that answers here but
 // not to another node.
-func OneWayProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
+func OneWayProblems(reports map[cluster.NodeID]NodeReport) (lines []condition.Condition) {
 	for _, caller := range reports {
 		for _, id := range caller.Unreachable {
 			if callee, answers := reports[id]; answers {
-				lines = append(lines, fmt.Sprintf("%s cannot reach the cluster port of %s: check the firewalls, the route and cluster.advertise (altmail config check)", caller.Name, callee.Name))
+				c := linkFails.New(callee.Name, "%s cannot reach the cluster port of %s: "+
+					"check the firewalls, the route and cluster.advertise (altmail config check)", caller.Name, callee.Name)
+				lines = append(lines, c.WithNode(caller.Name))
 			}
 		}
 	}
-	slices.Sort(lines)
+	slices.SortFunc(lines, condition.Compare)
 	return lines
 }
 
@@ -226,15 +228,16 @@ func (m *Manager) isClone(ctx context.Context, from cluster.NodeID, process stri
 	return true
 }
 
-// Clones returns how often this node has refused a clone, and a warning for the
+// Clones returns how often this node has refused a clone, and a condition for the
 // operator if it did so recently.
-func (m *Manager) Clones() (count uint64, warning string) {
+func (m *Manager) Clones() (count uint64, recent []condition.Condition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.clones > 0 && m.now().Sub(m.cloneSeen) < cloneShown {
-		warning = fmt.Sprintf("a clone of %s was started at %s and refused: find the copy of its data directory and empty it. "+
-			"To make that host a node, then run there: altmail cluster join",
-			m.cloneName, m.cloneSeen.Format(time.RFC3339))
+		recent = append(recent, cloneRefused.New(m.cloneName,
+			"a clone of %s was started at %s and refused: find the copy of its data directory and empty it. "+
+				"To make that host a node, then run there: altmail cluster join",
+			m.cloneName, m.cloneSeen.Format(time.RFC3339)))
 	}
-	return m.clones, warning
+	return m.clones, recent
 }

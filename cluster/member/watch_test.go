@@ -1,6 +1,7 @@
 package member
 
 import (
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 func TestOutageLog(t *testing.T) {
@@ -55,7 +57,7 @@ func TestOneWayProblems(t *testing.T) {
 	} {
 		w.advance(step.after)
 		f[2].m.noteSilent(&o, step.silent, f[2].m.now())
-		got, _, _ := strings.Cut(strings.Join(OneWayProblems(f[1].m.Reports(t.Context())), ""), ":")
+		got, _, _ := strings.Cut(strings.Join(condition.ListTexts(OneWayProblems(f[1].m.Reports(t.Context()))), ""), ":")
 		if got != step.want {
 			t.Errorf("%+v: %q", step, got)
 		}
@@ -82,7 +84,7 @@ func TestClockSkew(t *testing.T) {
 		log.Reset()
 		f[0].m.now = func() time.Time { return right().Add(step.offset) }
 		f[2].m.logOutages(t.Context(), &o)
-		status, _, _ := strings.Cut(strings.Join(ClockProblems(f[1].m.Reports(t.Context())), ""), ":")
+		status, _, _ := strings.Cut(strings.Join(condition.ListTexts(ClockProblems(f[1].m.Reports(t.Context()))), ""), ":")
 		if status != step.status || f[2].m.ClockSkew() != -step.offset ||
 			!strings.Contains(log.String(), step.logs) || step.logs == "" && log.Len() > 0 {
 			t.Errorf("%+v: status %q, skew %s, log %q", step, status, f[2].m.ClockSkew(), &log)
@@ -112,11 +114,11 @@ func TestClone(t *testing.T) {
 	if stopped != 2 || f[2].m.stopIfClone(t.Context()) {
 		t.Error("the wrong process was stopped")
 	}
-	if _, warning := f[1].m.Clones(); !strings.Contains(warning, "clone of node3") {
+	if _, warning := f[1].m.Clones(); !strings.Contains(fmt.Sprint(warning), "clone of node3") {
 		t.Errorf("warning %q", warning)
 	}
 	w.advance(cloneShown)
-	if n, warning := f[1].m.Clones(); n != 2 || warning != "" {
+	if n, warning := f[1].m.Clones(); n != 2 || warning != nil {
 		t.Errorf("later: %d, %q", n, warning)
 	}
 }

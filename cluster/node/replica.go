@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/member"
@@ -101,6 +102,7 @@ func (r *replica) Report() member.GroupReport {
 		Complete: s.Complete,
 		First:    s.First,
 		Last:     s.Last,
+		Fetched:  s.Fetching,
 	}
 	if s.Serving {
 		rep.ClockLag = s.ClockLag.Truncate(time.Minute)
@@ -108,22 +110,31 @@ func (r *replica) Report() member.GroupReport {
 	if !s.Leader.IsZero() {
 		rep.Leader = s.Leader.String()
 	}
+	alarm := r.findAlarm(s)
+	rep.Alarm = alarm.Text
+	rep.AlarmCode = alarm.Code
+	return rep
+}
+
+// findAlarm returns the worst problem of the replica, or zero.
+func (r *replica) findAlarm(s group.Status) condition.Condition {
 	switch {
 	case s.Failed != nil:
-		rep.Alarm = "the group has stopped on this node: " + s.Failed.Error() + "; read journalctl -u altmail, then run systemctl restart altmail"
+		return replicaStopped.New("", "the group has stopped on this node: %v; read journalctl -u altmail, then run systemctl restart altmail", s.Failed)
 	case len(s.Past.Forked) > 0 && s.Leader.IsZero(): // the side with a majority keeps serving
-		rep.Alarm = "holds a different history than " + strings.Join(r.local.Names(s.Past.Forked), ", ") +
-			` and may have the only copy of some mail. Do not wipe or evict it: follow "Two histories" in docs/failures.md (altmail cluster status on each node)`
+		return historyForked.New("", "holds a different history than %s"+
+			` and may have the only copy of some mail. Do not wipe or evict it: follow "Two histories" in docs/failures.md (altmail cluster status on each node)`,
+			strings.Join(r.local.Names(s.Past.Forked), ", "))
 	case s.Past.RolledBack:
-		rep.Alarm = "its data directory is older than what it had acknowledged; it does not vote or lead until it has caught up. " + pastAdvice
+		return dataRolledBack.New("", "its data directory is older than what it had acknowledged; it does not vote or lead until it has caught up. "+pastAdvice)
 	case s.Past.Copied:
-		rep.Alarm = "its data directory is a copy and may be out of date; it does not vote or lead until it has caught up. " + pastAdvice
+		return dataCopied.New("", "its data directory is a copy and may be out of date; it does not vote or lead until it has caught up. "+pastAdvice)
 	case s.ReadOnly:
-		rep.Alarm = "no state has a majority: read-only; see altmail cluster compare"
+		return statesDisagree.New("", "no state has a majority: read-only; see altmail cluster compare")
 	case s.Repairing:
-		rep.Alarm = "the state differs from the majority's and is being replaced; afterwards run altmail check"
+		return stateRepairing.New("", "the state differs from the majority's and is being replaced; afterwards run altmail check")
 	}
-	return rep
+	return condition.Condition{}
 }
 
 func (r *replica) CheckDigests(ctx context.Context) (member.DigestReport, error) {

@@ -26,7 +26,7 @@ type clusterCmd struct {
 	Init        clusterInitCmd        `cmd:"" help:"Make this node the first of a new cluster."`
 	Invite      clusterInviteCmd      `cmd:"" help:"Invite a new node, or list and remove invites."`
 	Join        clusterJoinCmd        `cmd:"" help:"Make this node a member of a running cluster."`
-	Status      clusterStatusCmd      `cmd:"" help:"Show nodes, leaders and problems. Exits 3 if something needs attention."`
+	Status      clusterStatusCmd      `cmd:"" help:"Show whether mail is served, the nodes, and all problems. Exits 3 if something needs attention."`
 	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it."`
 	Evict       clusterEvictCmd       `cmd:"" help:"Remove a dead or stolen node from the cluster."`
 	Transfer    clusterTransferCmd    `cmd:"" help:"Hand leadership to another node."`

@@ -1,13 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -15,7 +20,8 @@ import (
 type clusterStatusCmd struct {
 	configFlag
 	jsonFlag
-	HTTP string `help:"Ask the node's read-only port (admin.http). Needs neither root nor the configuration." placeholder:"HOST:PORT"`
+	Verbose bool   `help:"Also show ids, feature levels, round trips, and the terms and indexes of all replicas."`
+	HTTP    string `help:"Ask the node's read-only port (admin.http). Needs neither root nor the configuration." placeholder:"HOST:PORT"`
 }
 
 func (c *clusterStatusCmd) fetchStatus(e *env) (*adminpb.ClusterStatusResponse, error) {
@@ -54,7 +60,7 @@ func (c *clusterStatusCmd) Run(e *env) error {
 	if c.JSON {
 		err = printJSON(e.stdout, r)
 	} else {
-		err = printStatus(e, r)
+		err = printStatus(e, r, c.Verbose)
 	}
 	if err != nil {
 		return err
@@ -65,13 +71,168 @@ func (c *clusterStatusCmd) Run(e *env) error {
 	return nil
 }
 
-func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
-	fmt.Fprintf(e.stdout, "cluster %s\n\n", r.Cluster)
+// printStatus prints the status for people. A node of version 0.1.0 sends no summaries and no codes.
+func printStatus(e *env, r *adminpb.ClusterStatusResponse, verbose bool) error {
+	fmt.Fprintf(e.stdout, "%s\n\n",
+		cmp.Or(r.Service.GetText(), "This node runs version 0.1.0, which does not say whether mail is served."))
+	if err := printNodes(e, r); err != nil {
+		return err
+	}
+	fmt.Fprintln(e.stdout)
+	for _, n := range r.Nodes {
+		for _, p := range n.Copies {
+			fmt.Fprintf(e.stdout, "Copying:      %s to %s: %s\n", p.Part, n.Name, formatCopy(p))
+		}
+	}
+	fmt.Fprintln(e.stdout, "Queue:       ", formatQueue(r.Queue))
+	fmt.Fprintln(e.stdout, "Last backup: ", formatBackupAge(r.Backup))
+	fmt.Fprintln(e.stdout, "Certificate: ", formatCertificateEnd(r.Nodes))
+	if verbose {
+		if err := printReplication(e, r); err != nil {
+			return err
+		}
+	}
+	if lines := formatConditions(r); len(lines) > 0 {
+		fmt.Fprintf(e.stdout, "\n%s\n", strings.Join(lines, "\n"))
+	}
+	return nil
+}
+
+func formatConditions(r *adminpb.ClusterStatusResponse) (lines []string) {
+	for _, c := range r.Conditions {
+		mark := "! "
+		if c.Severity == string(condition.Note) {
+			mark = ""
+		}
+		lines = append(lines, fmt.Sprintf("%s%s [%s]", mark, c.Text, c.Code))
+	}
+	if len(lines) > 0 {
+		return lines
+	}
+	for _, text := range slices.Concat(r.Problems, r.Warnings) {
+		lines = append(lines, "! "+text)
+	}
+	return append(lines, r.Notes...)
+}
+
+func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
+	var rows [][]string
+	for _, n := range r.Nodes {
+		name := n.Name
+		if n.Id == r.Self {
+			name += "*"
+		}
+		if !n.Reachable {
+			rows = append(rows, []string{name, n.Address, "DOWN", "-", "-", "-"})
+			continue
+		}
+		state := "up"
+		if n.Leaving {
+			state = "leaving"
+		} else if !n.Complete {
+			state = "filling"
+		}
+		clients := "unknown"
+		if n.Usage != nil {
+			clients = fmt.Sprint(n.Usage.Clients)
+		}
+		rows = append(rows, []string{name, n.Address, state, formatDisk(n.Usage), clients, n.Version})
+	}
+	return printTable(e.stdout, []string{"NODE", "ADDRESS", "STATE", "DISK FREE", "CLIENTS", "VERSION"}, rows)
+}
+
+func formatDisk(u *adminpb.NodeUsage) string {
+	if u.GetDiskSizeBytes() == 0 {
+		return "unknown"
+	}
+	return fmt.Sprintf("%s (%d %%)", humanize.IBytes(u.DiskFreeBytes), 100*u.DiskFreeBytes/u.DiskSizeBytes)
+}
+
+func formatCopy(p *adminpb.CopyProgress) string {
+	text := humanize.IBytes(p.DoneBytes)
+	if p.TotalBytes > 0 {
+		text += fmt.Sprintf(" of about %s (%d %%)", humanize.IBytes(p.TotalBytes), 100*p.DoneBytes/p.TotalBytes)
+	}
+	text += ", " + humanize.IBytes(p.BytesPerSecond) + "/s, "
+	if p.SecondsLeft == 0 {
+		return text + "time left unknown"
+	}
+	return text + formatSpan(int64(p.SecondsLeft)) + " left"
+}
+
+func formatQueue(q *adminpb.QueueSummary) string {
+	switch {
+	case q == nil:
+		return "unknown"
+	case q.Waiting > 0:
+		return fmt.Sprintf("%d waiting, the oldest for %s; %d held", q.Waiting, formatSpan(int64(q.OldestSeconds)), q.Held)
+	case q.Held > 0:
+		return fmt.Sprintf("%d held", q.Held)
+	}
+	return "empty"
+}
+
+func formatBackupAge(b *adminpb.BackupSummary) string {
+	switch {
+	case b == nil:
+		return "unknown"
+	case !b.Pulled:
+		return "none"
+	}
+	return formatSpan(int64(b.AgeSeconds)) + " ago"
+}
+
+// formatCertificateEnd describes the certificate that expires first on any node.
+func formatCertificateEnd(nodes []*adminpb.NodeStatus) string {
+	var ends []time.Time
+	for _, n := range nodes {
+		if end, err := time.Parse(time.RFC3339, n.Usage.GetCertificateEnd()); err == nil {
+			ends = append(ends, end)
+		}
+	}
+	if len(ends) == 0 {
+		return "unknown"
+	}
+	end := slices.MinFunc(ends, time.Time.Compare)
+	left := time.Until(end)
+	if left < 0 {
+		return "EXPIRED on " + end.Format(time.DateOnly)
+	}
+	return fmt.Sprintf("ends on %s, in %s", end.Format(time.DateOnly), formatSpan(int64(left.Seconds())))
+}
+
+// formatSpan returns a number of seconds in the largest unit of which it has two.
+func formatSpan(seconds int64) string {
+	const (
+		minute = 60
+		hour   = 60 * minute
+		day    = 24 * hour
+	)
+	switch {
+	case seconds >= 2*day:
+		return fmt.Sprint(seconds/day, " days")
+	case seconds >= 2*hour:
+		return fmt.Sprint(seconds/hour, " hours")
+	case seconds >= 2*minute:
+		return fmt.Sprint(seconds/minute, " minutes")
+	}
+	return formatCount(seconds, "second", "seconds")
+}
+
+// printReplication prints what --verbose adds.
+func printReplication(e *env, r *adminpb.ClusterStatusResponse) error {
+	fmt.Fprintf(e.stdout, "\ncluster %s\n\n", r.Cluster)
 	names := map[string]string{}
+	var rows [][]string
 	for _, n := range r.Nodes {
 		names[n.Id] = n.Name
+		level := "-"
+		if n.Reachable {
+			level = fmt.Sprint(n.Level)
+		}
+		rows = append(rows, []string{n.Name, fmt.Sprintf("%.12s", n.Id), fmt.Sprint(n.VoterIn), fmt.Sprint(n.Leads), level})
 	}
-	if err := printNodes(e, r); err != nil {
+	if err := printTable(e.stdout, []string{"NODE", "ID", "VOTES IN", "LEADS", "LEVEL"}, rows); err != nil {
 		return err
 	}
 	if len(r.Groups) > 0 {
@@ -81,49 +242,15 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 	if err := printReplicas(e, r, names); err != nil {
 		return err
 	}
-	if len(r.RoundTrips) > 0 {
-		var rows [][]string
-		for _, t := range r.RoundTrips {
-			rows = append(rows, []string{names[t.From], names[t.To], fmt.Sprintf("%.1f ms", t.Milliseconds)})
-		}
-		fmt.Fprintln(e.stdout)
-		if err := printTable(e.stdout, []string{"BETWEEN", "AND", "ROUND TRIP"}, rows); err != nil {
-			return err
-		}
+	if len(r.RoundTrips) == 0 {
+		return nil
 	}
-	for _, note := range r.Notes {
-		fmt.Fprintln(e.stdout, note)
+	rows = nil
+	for _, t := range r.RoundTrips {
+		rows = append(rows, []string{names[t.From], names[t.To], fmt.Sprintf("%.1f ms", t.Milliseconds)})
 	}
-	for _, p := range append(r.Problems, r.Warnings...) {
-		fmt.Fprintln(e.stdout, "! "+p)
-	}
-	return nil
-}
-
-func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
-	var rows [][]string
-	for _, n := range r.Nodes {
-		state := "up"
-		version := n.Version
-		level := fmt.Sprint(n.Level)
-		switch {
-		case !n.Reachable:
-			state, version, level = "DOWN", "-", "-"
-		case n.Leaving:
-			state = "leaving"
-		case !n.Complete:
-			state = "filling"
-		}
-		self := ""
-		if n.Id == r.Self {
-			self = "*"
-		}
-		rows = append(rows, []string{
-			n.Name + self, fmt.Sprintf("%.12s", n.Id), n.Address, state,
-			fmt.Sprint(n.VoterIn), fmt.Sprint(n.Leads), version, level,
-		})
-	}
-	return printTable(e.stdout, []string{"NODE", "ID", "ADDRESS", "STATE", "VOTES IN", "LEADS", "VERSION", "LEVEL"}, rows)
+	fmt.Fprintln(e.stdout)
+	return printTable(e.stdout, []string{"BETWEEN", "AND", "ROUND TRIP"}, rows)
 }
 
 // printReplicas prints a row for each replica of each group. names has the nodes' names by id.

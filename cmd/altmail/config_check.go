@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -267,7 +268,7 @@ func (p *preflight) checkCertificate() {
 		p.fail("tls.cert_file: the certificate expired on %s; renew it", c.Leaf.NotAfter.Format(time.DateOnly))
 		return
 	}
-	p.warnings = append(p.warnings, p.cfg.ListCertificateFlaws(c.Leaf, time.Now())...)
+	p.warnings = append(p.warnings, condition.ListTexts(p.cfg.ListCertificateFlaws(c.Leaf, time.Now()))...)
 }
 
 func (p *preflight) checkOutbound() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/manual"
@@ -58,8 +59,9 @@ func TestManualIsComplete(t *testing.T) {
 func TestReferences(t *testing.T) {
 	root := kong.Must(&cli{}, kong.Name("altmail")).Model.Node
 	for path, want := range map[string]string{
-		"../../docs/reference/commands.md": manual.FormatCommandReference(root),
-		"../../docs/reference/settings.md": manual.FormatSettingReference(),
+		"../../docs/reference/commands.md":   manual.FormatCommandReference(root),
+		"../../docs/reference/settings.md":   manual.FormatSettingReference(),
+		"../../docs/reference/conditions.md": manual.FormatConditionReference(condition.ListKinds()),
 	} {
 		got := goldentest.Read(t, path, want)
 		if got != want {

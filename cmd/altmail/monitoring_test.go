@@ -62,7 +62,7 @@ func TestMonitoring(t *testing.T) {
 	if after := o.ok("backup", "grant", "list", "--config", n.Config); !strings.Contains(before, " never") || strings.Contains(after, " never") {
 		t.Errorf("before a pull:\n%s\nafter it:\n%s", before, after)
 	}
-	if out, _ := o.run("cluster", "status", "--config", n.Config); !strings.Contains(out, "no backup has been pulled") {
+	if out, _ := o.run("cluster", "status", "--config", n.Config); !strings.Contains(out, "[backup_overdue]") || !strings.Contains(out, " ago\n") {
 		t.Errorf("no warning: %s", out)
 	}
 }

@@ -92,15 +92,3 @@ func TestPasswdFileBadUser(t *testing.T) {
 		t.Errorf("said %s", said.String())
 	}
 }
-
-func TestStatusOfDeadNode(t *testing.T) {
-	var out bytes.Buffer
-	err := printStatus(&env{stdout: &out}, &adminpb.ClusterStatusResponse{
-		Nodes:  []*adminpb.NodeStatus{{Id: "a", Name: "n1"}},
-		Groups: []*adminpb.GroupStatus{{Replicas: []*adminpb.ReplicaStatus{{Node: "a", Voter: true}}}},
-	})
-	got := strings.Join(strings.Fields(out.String()), " ")
-	if err != nil || !strings.Contains(got, "DOWN 0 0 - -") || !strings.Contains(got, "n1 voter - ?") {
-		t.Errorf("%v\n%s", err, &out)
-	}
-}

@@ -58,7 +58,15 @@ func TestRestoreAsksForReview(t *testing.T) {
 	}
 	o.must(d.AddNode(0, n))
 	o.must(d.WaitHealthy(1, patience))
+	status, statusCode := o.typed("", "cluster", "status", "--config", n.Config)
+	if statusCode != exit.Partly || !strings.HasPrefix(status, "Mail is served only IN PART: logins are closed.") ||
+		!strings.Contains(status, "altmail cluster open [logins_closed]") {
+		t.Errorf("the status hides that logins are closed: exit code %d: %s", statusCode, status)
+	}
 	opened, _ := o.typed("", "cluster", "open", "--config", n.Config)
+	if status, _ := o.typed("", "cluster", "status", "--config", n.Config); !strings.HasPrefix(status, "Mail is served. ") {
+		t.Errorf("after logins were opened: %s", status)
+	}
 	for _, said := range []string{restored, opened} {
 		for _, want := range []string{
 			"account reset --stolen", "token remove billing", "app-password remove", "account share --rights none",

@@ -23,6 +23,7 @@ import (
 
 	wire "github.com/mholt/acmez/v3/acme"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/acme/acmetest"
@@ -201,7 +202,7 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 	w.await("a warning about the blocked name alone", func() bool {
 		_, err := w.Renew(t.Context(), "")
 		lines := w.ListWarnings()
-		return err == nil && len(lines) == 1 && strings.Contains(lines[0], "no certificate: 1;")
+		return err == nil && len(lines) == 1 && strings.Contains(lines[0].Text, "no certificate: 1;")
 	})
 	if rows, err := w.List(); err != nil || len(rows) != len(ownNames)+2 {
 		t.Errorf("unpublished names are listed: %+v, %v", rows, err)
@@ -238,7 +239,7 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 	}
 	for days, want := range map[int]bool{20: true, 40: false} {
 		lines, err := w.listWarnings(w.cfg.Settings(), r.Current.Expires.AddDate(0, 0, -days))
-		if got := strings.Contains(strings.Join(lines, "\n"), mailHost+" is not being renewed"); got != want || err != nil {
+		if got := strings.Contains(strings.Join(condition.ListTexts(lines), "\n"), mailHost+" is not being renewed"); got != want || err != nil {
 			t.Errorf("%d days before expiry: %q, %v", days, lines, err)
 		}
 	}
@@ -264,7 +265,7 @@ func TestExtraHostsFailAlone(t *testing.T) {
 		return err == nil && r.Failure.Count > warnAfter
 	})
 	const help = " has no certificate yet; altmail certificate list shows why"
-	if got := w.ListWarnings(); !slices.Equal(got, []string{absent + help, refused + help}) {
+	if got := condition.ListTexts(w.ListWarnings()); !slices.Equal(got, []string{absent + help, refused + help}) {
 		t.Errorf("warnings: %q", got)
 	}
 
@@ -320,7 +321,7 @@ func TestFallbackAndTheft(t *testing.T) {
 	w.check(err)
 	w.await("a renewal", func() bool { return !w.FindCertificate(mailHost).Leaf.Equal(old.Leaf) })
 	keys, renewed := w.listKeys(), w.FindCertificate(mailHost)
-	if len(keys) != 2 || keys[0] != digestKey(old) || digestKey(renewed) != keys[0] || !strings.Contains(w.ListWarnings()[0], "publish the TLSA") {
+	if len(keys) != 2 || keys[0] != digestKey(old) || digestKey(renewed) != keys[0] || !strings.Contains(w.ListWarnings()[0].Text, "publish the TLSA") {
 		t.Fatalf("while DNS has only the old key: %x, %q", keys, w.ListWarnings())
 	}
 
@@ -365,7 +366,7 @@ func TestOrderOutlastsAnOutage(t *testing.T) {
 	w.directory.Store(w.ca.Directory + "x")
 	w.await("a warning", func() bool {
 		_, err := w.Renew(t.Context(), "")
-		return err == nil && strings.Contains(strings.Join(w.ListWarnings(), "\n"), mailHost+" is not being renewed")
+		return err == nil && strings.Contains(strings.Join(condition.ListTexts(w.ListWarnings()), "\n"), mailHost+" is not being renewed")
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -120,27 +121,28 @@ func (m *Manager) listServedKeys(s Settings, st state) (out [][sha256.Size]byte,
 }
 
 // ListWarnings returns the lines of cluster status. They depend only on the directory and the time.
-func (m *Manager) ListWarnings() []string {
+func (m *Manager) ListWarnings() []condition.Condition {
 	lines, err := m.listWarnings(m.cfg.Settings(), time.Now())
 	if err != nil {
 		m.cfg.Log.Warn("could not read the records of the certificates", "err", err)
-		return append(lines, "the records of the certificates cannot be read; see the log and altmail check")
+		return append(lines, condition.Unreadable.New("certificates",
+			"the records of the certificates cannot be read; see the log and altmail check"))
 	}
 	return lines
 }
 
-func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err error) {
+func (m *Manager) listWarnings(s Settings, now time.Time) (out []condition.Condition, err error) {
 	st, err := m.readState()
 	if err != nil {
 		return nil, err
 	}
 	if st.NextKey != nil && st.SwitchAt.IsZero() {
-		out = append(out, "a stolen node has the key of the certificates, and the new key waits for DNS; "+
-			"publish the TLSA records that altmail domain dns "+s.Domain+" prints")
+		out = append(out, keyAwaitsDNS.New("", "a stolen node has the key of the certificates, and the new key waits for DNS; "+
+			"publish the TLSA records that altmail domain dns %s prints", s.Domain))
 	}
 	if st.NextKey != nil || len(st.StolenKeys)+len(st.StolenAccounts) > 0 {
-		out = append(out, "the certificates that a stolen node had are not all replaced and revoked yet; "+
-			"see altmail certificate list")
+		out = append(out, certificatesStolen.New("", "the certificates that a stolen node had are not all replaced and revoked yet; "+
+			"see altmail certificate list"))
 	}
 	if s.Directory == "" {
 		return out, nil
@@ -156,14 +158,14 @@ func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err err
 		case err != nil:
 			return out, err
 		case m.FindCertificate(name) == nil:
-			out = append(out, name+" has no certificate yet"+help)
+			out = append(out, certificateMissing.New(name, "%s has no certificate yet"+help, name))
 		case r.isEndangered(s.Directory, now):
-			out = append(out, fmt.Sprintf("the certificate of %s is not being renewed and is valid until %s%s",
+			out = append(out, renewalFailing.New(name, "the certificate of %s is not being renewed and is valid until %s%s",
 				name, r.Current.Expires.Format(time.DateOnly), help))
 		}
 	}
 	if st.Failing > 0 {
-		out = append(out, fmt.Sprintf("published names of customers' domains that get no certificate: %d%s",
+		out = append(out, customersFailing.New("", "published names of customers' domains that get no certificate: %d%s",
 			st.Failing, help))
 	}
 	return out, nil

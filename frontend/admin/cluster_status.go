@@ -1,37 +1,131 @@
 package admin
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sort"
+	"strings"
+	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/alert"
 )
+
+// Overview holds the parts of cluster status that do not come from the nodes' reports.
+type Overview struct {
+	Queue      *adminpb.QueueSummary
+	Backup     *adminpb.BackupSummary
+	Conditions []condition.Condition
+}
 
 // ClusterStatus combines this node's state with the replies of the others. It needs no
 // leader.
 func (s *Server) ClusterStatus(
 	ctx context.Context, _ *adminpb.ClusterStatusRequest,
 ) (*adminpb.ClusterStatusResponse, error) {
-	m := s.c.Members
+	v, err := readClusterView(ctx, s.c.Members)
+	if err != nil {
+		return nil, err
+	}
+	overview := s.c.Overview(ctx)
+	out := &adminpb.ClusterStatusResponse{
+		Cluster:   s.c.Members.Local.Identity().Cluster,
+		Self:      v.self.String(),
+		Groups:    v.running,
+		Listeners: s.c.Listeners,
+		Queue:     overview.Queue,
+		Backup:    overview.Backup,
+	}
+	for _, n := range v.nodes {
+		status := v.describeNode(n)
+		status.Copies = describeCopies(v.reports[n.ID], func(groups []cluster.GroupID) uint64 {
+			return s.estimateStates(ctx, v, groups)
+		})
+		out.Nodes = append(out.Nodes, status)
+	}
+	for _, t := range member.ListRoundTrips(v.reports) {
+		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{
+			From:         t.From.String(),
+			To:           t.To.String(),
+			Milliseconds: float64(t.Duration.Microseconds()) / 1000,
+		})
+	}
+
+	conditions := slices.Concat(
+		redundancyWarnings(out.Nodes, s.c.MinNodes()),
+		s.c.Settings.Compare(v.reports),
+		v.listConditions(),
+		overview.Conditions,
+	)
+	setConditions(out, conditions)
+
+	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
+	defer cancel()
+	out.Service = v.judgeService(conditions, func(g cluster.GroupID) bool {
+		r, ok := s.c.Members.Host.Replica(g)
+		return ok && r.CheckReady(ctx) == nil
+	})
+	return out, nil
+}
+
+// setConditions puts the conditions into a status, the most urgent first.
+func setConditions(out *adminpb.ClusterStatusResponse, conditions []condition.Condition) {
+	add := func(severity condition.Severity) (texts []string) {
+		for _, c := range conditions {
+			if c.Severity == severity {
+				converted := convertCondition(c)
+				out.Conditions = append(out.Conditions, converted)
+				texts = append(texts, converted.Text)
+			}
+		}
+		return texts
+	}
+	out.Problems = add(condition.Problem)
+	out.Warnings = add(condition.Warning)
+	out.Notes = add(condition.Note)
+	out.Healthy = len(out.Problems) == 0
+}
+
+func convertCondition(c condition.Condition) *adminpb.Condition {
+	return &adminpb.Condition{
+		Code:     string(c.Code),
+		Severity: string(c.Severity),
+		Node:     c.Node,
+		Subject:  c.Subject,
+		Text:     strings.ToValidUTF8(c.Text, "?"), // it may quote another server
+	}
+}
+
+// clusterView is what this node knows about the cluster.
+type clusterView struct {
+	self    cluster.NodeID
+	nodes   []member.Node     // sorted by name
+	groups  []cluster.GroupID // the mail groups that each node should hold
+	forming []cluster.GroupID
+	running []*adminpb.GroupStatus // the groups that run here, sorted
+	reports map[cluster.NodeID]member.NodeReport
+	// isEmpty is set until this node has the list of members, and isStarting until it runs all groups.
+	isEmpty, isStarting bool
+}
+
+// readClusterView reads this node's state, and asks the other nodes for their reports.
+func readClusterView(ctx context.Context, m *member.Manager) (*clusterView, error) {
 	id := m.Local.Identity()
-	out := &adminpb.ClusterStatusResponse{Cluster: id.Cluster, Self: m.Self.String()}
 	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return nil, err
 	}
-	if len(nodes) == 0 {
+	v := &clusterView{self: m.Self, isEmpty: len(nodes) == 0}
+	if v.isEmpty {
 		nodes = id.Peers
-		out.Problems = append(out.Problems,
-			"this node has received no data yet; "+
-				"if that lasts, check that the others can reach its cluster.advertise (altmail config check)")
 	}
-	want, err := m.Store.Groups()
+	v.nodes = slices.SortedFunc(slices.Values(nodes), func(a, b member.Node) int { return cmp.Compare(a.Name, b.Name) })
+	v.groups, err = m.Store.Groups()
 	if err != nil {
 		return nil, err
 	}
@@ -39,43 +133,74 @@ func (s *Server) ClusterStatus(
 	if err != nil {
 		return nil, err
 	}
-	for _, g := range slices.Sorted(maps.Keys(forming)) {
-		out.Warnings = append(out.Warnings, fmt.Sprintf(
-			"group %s is being added and takes no accounts yet; "+
-				"if that lasts, finish it: altmail cluster add-group %[1]s", g))
-	}
+	v.forming = slices.Sorted(maps.Keys(forming))
 
-	reports := collectReports(ctx, m)
-	view := clusterView{nodes: nodes, groups: want, reports: reports}
-	for _, n := range nodes {
-		ns := view.addNode(out, n)
-		for _, g := range reports[n.ID].Groups {
-			if g.Leads && forming[g.Group] == nil {
-				ns.Leads++
-			}
-		}
-	}
-	sort.Slice(out.Nodes, func(i, j int) bool { return out.Nodes[i].Name < out.Nodes[j].Name })
-
+	v.reports = collectReports(ctx, m)
 	for _, r := range m.Host.ReadyReplicas() {
-		g, err := groupStatus(r, reports)
+		g, err := groupStatus(r, v.reports)
 		if err != nil {
 			return nil, err
 		}
 		g.Level = m.Levels.Level(r.ID())
-		view.addGroup(out, g)
+		v.running = append(v.running, g)
 	}
-	sort.Slice(out.Groups, func(i, j int) bool { return out.Groups[i].Group < out.Groups[j].Group })
+	slices.SortFunc(v.running, func(a, b *adminpb.GroupStatus) int { return cmp.Compare(a.Group, b.Group) })
+	lacksGroups := len(v.groups) == 0 || len(v.running) < len(v.groups)+1 // the directory is a group too
+	v.isStarting = id.Seed != nil || lacksGroups
+	return v, nil
+}
 
-	lacksGroups := len(want) == 0 || len(out.Groups) < len(want)+1 // the directory is a group too
-	if id.Seed != nil || lacksGroups {
-		out.Problems = append(out.Problems, "not all groups run here yet"+waitAdvice)
+// describeNode returns the status of a node, without its copies.
+func (v *clusterView) describeNode(n member.Node) *adminpb.NodeStatus {
+	report, up := v.reports[n.ID]
+	status := &adminpb.NodeStatus{
+		Id:        n.ID.String(),
+		Name:      n.Name,
+		Address:   n.Address,
+		Reachable: up,
+		Leaving:   n.Leaving,
+		Complete:  v.holdsAllMail(report),
+		Version:   report.Version,
+		Level:     report.Level,
 	}
-	if len(want) > 0 {
-		out.Problems = append(out.Problems, describeEmptyNodes(out)...)
+	for _, g := range report.Groups {
+		if g.Leads && !slices.Contains(v.forming, g.Group) {
+			status.Leads++
+		}
 	}
-	s.completeStatus(ctx, out, reports)
-	return out, nil
+	for _, g := range v.running {
+		if findReplica(g, n.ID).GetVoter() {
+			status.VoterIn++
+		}
+	}
+	if u := report.Usage; u != nil {
+		status.Usage = &adminpb.NodeUsage{
+			DiskFreeBytes:  u.DiskFree,
+			DiskSizeBytes:  u.DiskSize,
+			Clients:        uint32(u.Clients),
+			CertificateEnd: u.CertificateEnd.UTC().Format(time.RFC3339),
+		}
+	}
+	return status
+}
+
+// findReplica returns a node's replica of a group, or nil.
+func findReplica(g *adminpb.GroupStatus, node cluster.NodeID) *adminpb.ReplicaStatus {
+	for _, p := range g.Replicas {
+		if p.Node == node.String() {
+			return p
+		}
+	}
+	return nil
+}
+
+func countVoters(g *adminpb.GroupStatus) (n int) {
+	for _, p := range g.Replicas {
+		if p.Voter {
+			n++
+		}
+	}
+	return n
 }
 
 // collectReports returns the reports of the nodes that answer. That of this node is always among
@@ -91,50 +216,8 @@ func collectReports(ctx context.Context, m *member.Manager) map[cluster.NodeID]m
 	return reports
 }
 
-// clusterView is what this node knows about the cluster.
-type clusterView struct {
-	nodes   []member.Node
-	groups  []cluster.GroupID // the mail groups that each node should hold
-	reports map[cluster.NodeID]member.NodeReport
-}
-
-// addNode adds a node to the status, with its problems and warnings.
-func (v clusterView) addNode(out *adminpb.ClusterStatusResponse, n member.Node) *adminpb.NodeStatus {
-	report, up := v.reports[n.ID]
-	ns := &adminpb.NodeStatus{
-		Id:        n.ID.String(),
-		Name:      n.Name,
-		Address:   n.Address,
-		Reachable: up,
-		Leaving:   n.Leaving,
-		Complete:  up && v.holdsAllMail(report),
-		Version:   report.Version,
-		Level:     report.Level,
-	}
-	out.Nodes = append(out.Nodes, ns)
-	for _, g := range report.Groups {
-		if g.Alarm != "" {
-			out.Problems = append(out.Problems, fmt.Sprintf("%s, group %s: %s", n.Name, g.Group, g.Alarm))
-		}
-	}
-	for _, what := range report.Degraded {
-		out.Problems = append(out.Problems, fmt.Sprintf("%s: %s", n.Name, what))
-	}
-	for _, what := range report.Warnings {
-		out.Warnings = append(out.Warnings, fmt.Sprintf("%s: %s", n.Name, what))
-	}
-	if !up {
-		advice := "; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. " +
-			"If it is lost: altmail cluster evict " + n.Name
-		out.Problems = append(out.Problems, alert.DescribeSilence(n.Name)+advice)
-	} else if !ns.Complete {
-		out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet"+waitAdvice, n.Name))
-	}
-	return ns
-}
-
 // holdsAllMail reports whether a node has complete replicas of the directory and all mail groups.
-func (v clusterView) holdsAllMail(report member.NodeReport) bool {
+func (v *clusterView) holdsAllMail(report member.NodeReport) bool {
 	held := 0
 	for _, g := range report.Groups {
 		isWanted := len(v.groups) == 0 || g.Group == cluster.Directory || slices.Contains(v.groups, g.Group)
@@ -148,106 +231,6 @@ func (v clusterView) holdsAllMail(report member.NodeReport) bool {
 		held++
 	}
 	return held > len(v.groups)
-}
-
-// addGroup adds a group to the status, with its problems. The status has all nodes already.
-func (v clusterView) addGroup(out *adminpb.ClusterStatusResponse, g *adminpb.GroupStatus) {
-	out.Groups = append(out.Groups, g)
-	addProblem := func(format string, args ...any) {
-		out.Problems = append(out.Problems, fmt.Sprintf(format, args...))
-	}
-	if g.Leader == "" {
-		addProblem("group %d has no leader; start the other nodes (systemctl start altmail)", g.Group)
-	}
-	if want := member.CommonLevel(v.nodes, v.reports); g.Level < want {
-		addProblem("group %d has not reached feature level %d yet"+waitAdvice, g.Group, want)
-	}
-	byID := map[string]*adminpb.NodeStatus{}
-	for _, n := range out.Nodes {
-		byID[n.Id] = n
-	}
-	for _, p := range g.Replicas {
-		node := byID[p.Node] // nil if it is no longer a member
-		if node != nil && p.Voter {
-			node.VoterIn++
-		}
-		if what := replicaProblem(p); what != "" {
-			addProblem("group %d: node %s %s"+waitAdvice, g.Group, node.GetName(), what)
-		}
-	}
-	for _, n := range out.Nodes {
-		if n.Reachable && !n.Leaving && !hasReplica(g, n) {
-			addProblem("group %d: node %s holds no replica yet"+waitAdvice, g.Group, n.Name)
-		}
-	}
-}
-
-func hasReplica(g *adminpb.GroupStatus, n *adminpb.NodeStatus) bool {
-	return slices.ContainsFunc(g.Replicas, func(p *adminpb.ReplicaStatus) bool { return p.Node == n.Id })
-}
-
-// describeEmptyNodes returns a problem for each node that does not answer and is in no group.
-func describeEmptyNodes(status *adminpb.ClusterStatusResponse) (problems []string) {
-	for _, n := range status.Nodes {
-		hasData := slices.ContainsFunc(status.Groups, func(g *adminpb.GroupStatus) bool { return hasReplica(g, n) })
-		if !n.Reachable && !n.Leaving && !hasData {
-			problems = append(problems, fmt.Sprintf(
-				"%s has joined but holds no data: "+
-					"start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
-		}
-	}
-	return problems
-}
-
-// completeStatus adds what concerns no single node or group, and decides whether the cluster is healthy.
-func (s *Server) completeStatus(
-	ctx context.Context, out *adminpb.ClusterStatusResponse, reports map[cluster.NodeID]member.NodeReport,
-) {
-	out.Problems = slices.Concat(out.Problems, member.OneWayProblems(reports), member.ClockProblems(reports))
-	if s.c.Problems != nil {
-		out.Problems = append(out.Problems, s.c.Problems()...)
-	}
-	out.Healthy = len(out.Problems) == 0
-
-	out.Listeners = s.c.Listeners
-	for _, t := range member.ListRoundTrips(reports) {
-		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{
-			From:         t.From.String(),
-			To:           t.To.String(),
-			Milliseconds: float64(t.Duration.Microseconds()) / 1000,
-		})
-	}
-
-	redundancy := redundancyWarnings(out.Nodes, s.c.MinNodes())
-	out.Warnings = slices.Concat(redundancy, s.c.Settings.Compare(reports), out.Warnings)
-	for _, list := range s.c.Warnings {
-		out.Warnings = append(out.Warnings, list()...)
-	}
-	notes, warnings := s.c.Provision.Closures.SummarizeErasures(ctx)
-	billingNotes, billingWarnings := s.c.Billing.SummarizeBilling()
-	out.Warnings = slices.Concat(out.Warnings, warnings, billingWarnings)
-	out.Notes = slices.Concat(notes, billingNotes)
-	if s.c.Notes != nil {
-		out.Notes = slices.Concat(out.Notes, s.c.Notes(ctx))
-	}
-}
-
-// waitAdvice ends the problems that normally pass.
-const waitAdvice = "; if that lasts, read the node's log: journalctl -u altmail"
-
-// farBehind is a lag, in entries, that load alone does not cause.
-const farBehind = 5000
-
-// replicaProblem returns the reason why a group cannot rely on a replica. Stopping another node
-// could then lose the majority.
-func replicaProblem(p *adminpb.ReplicaStatus) string {
-	switch {
-	case !p.Voter:
-		return "is not a voter yet"
-	case p.Reachable && p.Lag > farBehind:
-		return fmt.Sprintf("is %d entries behind", p.Lag)
-	}
-	return ""
 }
 
 func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport) (*adminpb.GroupStatus, error) {
@@ -290,4 +273,53 @@ func describeReplica(
 		}
 	}
 	return status
+}
+
+// describeCopies returns the progress of a node's join or rebuild. estimate returns the size of some
+// groups' states, or 0.
+func describeCopies(report member.NodeReport, estimate func([]cluster.GroupID) uint64) (out []*adminpb.CopyProgress) {
+	var fetched uint64
+	var groups []cluster.GroupID
+	for _, g := range report.Groups {
+		if g.Fetched > 0 {
+			fetched += g.Fetched
+			groups = append(groups, g.Group)
+		}
+	}
+	c := report.Copies
+	if fetched > 0 {
+		out = append(out, describeCopy("state", fetched, estimate(groups), c.StateRate))
+	}
+	if c.BodiesMissing > 0 {
+		out = append(out, describeCopy("bodies", c.BodiesHeld, c.BodiesHeld+c.BodiesMissing, c.BodyRate))
+	}
+	return out
+}
+
+func describeCopy(part string, done, total, rate uint64) *adminpb.CopyProgress {
+	p := &adminpb.CopyProgress{Part: part, DoneBytes: done, BytesPerSecond: rate}
+	if total <= done { // the estimate is missing, or was too low
+		return p
+	}
+	p.TotalBytes = total
+	if rate > 0 {
+		p.SecondsLeft = uint32(min((total-done+rate-1)/rate, math.MaxUint32))
+	}
+	return p
+}
+
+// estimateStates returns the size of some groups' states on a complete node, or 0 if it is unknown.
+func (s *Server) estimateStates(ctx context.Context, v *clusterView, groups []cluster.GroupID) uint64 {
+	i := slices.IndexFunc(v.nodes, func(n member.Node) bool {
+		return v.reports[n.ID].Usage != nil && v.holdsAllMail(v.reports[n.ID])
+	})
+	if i < 0 {
+		return 0
+	}
+	size, err := s.c.Members.FetchStateSize(ctx, v.nodes[i].ID, groups)
+	if err != nil {
+		s.c.Log.Debug("could not get the size of a state", "node", v.nodes[i].Name, "err", err)
+		return 0
+	}
+	return size
 }

@@ -74,13 +74,9 @@ type Config struct {
 	CertificateFile func() *x509.Certificate
 	// Sieve tries scripts.
 	Sieve *delivery.Runner
-	// Problems, if set, returns further lines for cluster status.
-	Problems func() []string
-	// Warnings return the warnings about the whole cluster. They must not wait for the
-	// network, and give the same lines on every node.
-	Warnings []func() []string
-	// Notes, if set, returns further notes for cluster status.
-	Notes func(context.Context) []string
+	// Overview returns the parts of cluster status that are the same on every node. It must not wait
+	// for a majority.
+	Overview func(context.Context) Overview
 	// Bounce fails the pending recipients of a queue entry and notifies its sender.
 	Bounce func(ctx context.Context, e *lookup.Entry) error
 	// MinNodes returns the number of nodes below which the status warns.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -13,7 +14,7 @@ type Settings interface {
 	List(ctx context.Context, current bool) (*adminpb.ListSettingsResponse, error)
 	Change(ctx context.Context, set map[string]string, unset []string) (*adminpb.ChangeSettingsResponse, error)
 	// Compare returns the warnings about nodes whose settings differ.
-	Compare(map[cluster.NodeID]member.NodeReport) []string
+	Compare(map[cluster.NodeID]member.NodeReport) []condition.Condition
 }
 
 // ListSettings returns the settings in effect on this node.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -40,14 +41,16 @@ func outlookWithout(nodes []member.Node, gone cluster.NodeID) string {
 }
 
 // redundancyWarnings lists the ways in which a cluster has too little redundancy.
-func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
-	var out, copies []string
+func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []condition.Condition {
+	var out []condition.Condition
+	var copies []string
 	if len(nodes) > 0 && len(nodes) < minNodes {
 		w := describeNextFailure(len(nodes))
 		if len(nodes) >= 3 {
 			w += fmt.Sprintf(". cluster.min_nodes is %d; add a node: altmail cluster invite", minNodes)
 		}
-		out = append(out, fmt.Sprintf("%s. If that is intended: altmail config set cluster.min_nodes %d", w, len(nodes)))
+		out = append(out, tooFewNodes.New("",
+			"%s. If that is intended: altmail config set cluster.min_nodes %d", w, len(nodes)))
 	}
 	for _, n := range nodes {
 		if n.Complete {
@@ -55,7 +58,7 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 		}
 	}
 	if len(nodes) > 1 && len(copies) == 1 {
-		out = append(out, fmt.Sprintf(
+		out = append(out, singleCopy.New("",
 			"%s has the only complete copy of all mail that can be reached; "+
 				"start the other nodes, and take a backup: altmail backup pull", copies[0]))
 	}
@@ -84,21 +87,56 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 }
 
 // serveMetrics adds the cluster's status to the node's own metrics. Gathering it asks
-// the other nodes, which takes at most two seconds.
+// the other nodes, which takes a few seconds if one is silent.
 func (s *Server) serveMetrics() prometheus.Gatherer {
 	r := prometheus.NewRegistry()
-	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "altmail_cluster_problems",
-		Help: "Problems and warnings that altmail cluster status reports.",
-	}, func() float64 {
+	r.MustRegister(conditionCollector(func() []*adminpb.Condition {
 		st, err := s.ClusterStatus(context.Background(), nil)
 		if err != nil {
 			s.c.Log.Warn("could not determine the cluster status", "err", err)
-			return 1
+			return []*adminpb.Condition{convertCondition(condition.Unreadable.New("members", "%v", err))}
 		}
-		return float64(len(st.Problems) + len(st.Warnings))
+		return st.Conditions
 	}))
 	return prometheus.Gatherers{s.c.Metrics, r}
+}
+
+var (
+	problemsMetric = prometheus.NewDesc("altmail_cluster_problems",
+		"Problems and warnings that altmail cluster status reports.", nil, nil)
+	// The subject is no label, because it may name a customer.
+	conditionsMetric = prometheus.NewDesc("altmail_cluster_conditions",
+		"Conditions that altmail cluster status reports. The node is empty for those of the whole cluster.",
+		[]string{"code", "severity", "node"}, nil)
+)
+
+// conditionCollector turns the conditions that it returns into metrics. It is called once per scrape.
+type conditionCollector func() []*adminpb.Condition
+
+// Describe implements prometheus.Collector.
+func (conditionCollector) Describe(ch chan<- *prometheus.Desc) {
+	ch <- problemsMetric
+	ch <- conditionsMetric
+}
+
+// Collect implements prometheus.Collector.
+func (list conditionCollector) Collect(ch chan<- prometheus.Metric) {
+	var problems float64
+	counts := map[[3]string]float64{}
+	for _, c := range list() {
+		counts[[3]string{c.Code, c.Severity, c.Node}]++
+		if c.Severity != string(condition.Note) {
+			problems++
+		}
+	}
+	ch <- prometheus.MustNewConstMetric(problemsMetric, prometheus.GaugeValue, problems)
+	for labels, count := range counts {
+		m, err := prometheus.NewConstMetric(conditionsMetric, prometheus.GaugeValue, count, labels[:]...)
+		if err != nil {
+			m = prometheus.NewInvalidMetric(conditionsMetric, err)
+		}
+		ch <- m
+	}
 }
 
 // explainOutage rewrites an error that is due to a lost majority, so that it names

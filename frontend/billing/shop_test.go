@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/provision"
@@ -206,7 +207,9 @@ func (s *shop) wantAccount(id mailstore.AccountID, plan string, paidUntil time.T
 // wantStatus checks that the notes and the warnings of cluster status have a text. "" stands for no line.
 func (s *shop) wantStatus(note, warning string) {
 	s.Helper()
-	notes, warnings := s.SummarizeBilling()
+	all := s.SummarizeBilling()
+	notes := condition.ListTexts(all, condition.Note)
+	warnings := condition.ListTexts(all, condition.Warning, condition.Problem)
 	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {
 		if (*want == "") != (len(lines) == 0) || !strings.Contains(strings.Join(lines, "\n"), *want) {
 			s.Fatalf("notes %q and warnings %q, want %q and %q", notes, warnings, note, warning)

@@ -2,11 +2,11 @@ package billing
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/stripe"
 )
 
@@ -61,18 +61,19 @@ func (s *Service) listOpenItems() ([]Item, error) {
 
 // SummarizeBilling returns the lines of cluster status about billing, from this node's state. Notes
 // describe the usual course, and warnings need the operator.
-func (s *Service) SummarizeBilling() (notes, warnings []string) {
-	notes, warnings, err := s.describeBilling()
+func (s *Service) SummarizeBilling() []condition.Condition {
+	out, err := s.describeBilling()
 	if err != nil {
-		return nil, []string{fmt.Sprintf("could not check the payments: %v; try: altmail billing status", err)}
+		return append(out, condition.Unreadable.New("billing",
+			"could not check the payments: %v; try: altmail billing status", err))
 	}
-	return notes, warnings
+	return out
 }
 
-func (s *Service) describeBilling() (notes, warnings []string, err error) {
+func (s *Service) describeBilling() (out []condition.Condition, err error) {
 	items, err := s.listOpenItems()
 	if err != nil {
-		return nil, nil, err
+		return out, err
 	}
 	var early, stuck, returned []string
 	for _, item := range items {
@@ -85,25 +86,26 @@ func (s *Service) describeBilling() (notes, warnings []string, err error) {
 			stuck = append(stuck, item.ID())
 		}
 	}
-	notes = slices.Concat(
-		describeItems("payments that are not applied yet, and wait for another event from Stripe", early),
-		describeItems("refunds and disputes for you to review", returned))
-	warnings = describeItems("payments that could not be applied, or need your review", stuck)
+	out = slices.Concat(
+		describeItems(paymentsWaiting, "payments that are not applied yet, and wait for another event from Stripe", early),
+		describeItems(refundsOpen, "refunds and disputes for you to review", returned),
+		describeItems(paymentsStuck, "payments that could not be applied, or need your review", stuck))
 
 	hook, err := s.readEndpoint()
 	if err != nil {
-		return nil, nil, err
+		return out, err
 	}
 	theft, err := s.Domains.FindTheft()
 	if err != nil {
-		return nil, nil, err
+		return out, err
 	}
 	if len(hook.Secrets) > 0 && hook.Theft != theft {
-		warnings = append(warnings, "a stolen node knew the secret of Stripe's webhook, so its thief can forge payments; "+
-			"roll the secret in Stripe's dashboard, and run: altmail billing enable")
+		out = append(out, secretStolen.New("",
+			"a stolen node knew the secret of Stripe's webhook, so its thief can forge payments; "+
+				"roll the secret in Stripe's dashboard, and run: altmail billing enable"))
 	}
 	signUp, err := s.SignUps.ListSignUpWarnings()
-	return notes, append(warnings, signUp...), err
+	return append(out, signUp...), err
 }
 
 // awaitsEvent reports whether an item is usually resolved by another event of its subscription.
@@ -118,7 +120,7 @@ func (i Item) awaitsEvent() bool {
 }
 
 // describeItems returns a line about the items with some ids, or none.
-func describeItems(what string, ids []string) []string {
+func describeItems(kind condition.Kind, what string, ids []string) []condition.Condition {
 	if len(ids) == 0 {
 		return nil
 	}
@@ -126,5 +128,5 @@ func describeItems(what string, ids []string) []string {
 	if len(ids) > maxNamed {
 		named += " and others"
 	}
-	return []string{fmt.Sprintf("%s: %d (%s); see altmail billing status", what, len(ids), named)}
+	return []condition.Condition{kind.New("", "%s: %d (%s); see altmail billing status", what, len(ids), named)}
 }

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -184,15 +185,15 @@ func (s *Service) ListWrongDomains() (domains []string, err error) {
 
 // ListDNSWarnings returns the lines of cluster status about DNS: one for each of the
 // provider's records, and one for all other domains.
-func (s *Service) ListDNSWarnings() (lines []string) {
-	const unreadable = "the result of the DNS check cannot be read; run: altmail check"
+func (s *Service) ListDNSWarnings() (lines []condition.Condition) {
+	unreadable := condition.Unreadable.New("dns", "the result of the DNS check cannot be read; run: altmail check")
 	domains, err := s.ListWrongDomains()
 	if err != nil {
-		return []string{unreadable}
+		return []condition.Condition{unreadable}
 	}
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
 	if err != nil {
-		return []string{unreadable}
+		return []condition.Condition{unreadable}
 	}
 	provider := s.DescribeProvider().Domain
 	if i := slices.Index(domains, provider); i >= 0 {
@@ -201,7 +202,7 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 		}
 		for _, record := range r.Records {
 			kind, name, _ := strings.Cut(record, " ")
-			lines = append(lines, fmt.Sprintf(
+			lines = append(lines, providerDNSWrong.New(record,
 				"the %s records of %s are missing or wrong; "+
 					"this prints the lines to change: altmail domain dns --check %s", kind, name, provider))
 		}
@@ -212,7 +213,7 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 		what = "domains whose SPF record in DNS does not fit the nodes"
 	}
 	if len(domains) > 0 {
-		lines = append(lines, fmt.Sprintf(
+		lines = append(lines, customerDNSWrong.New("",
 			"%s: %d (such as %s); this prints the lines to change: altmail domain dns --check. "+
 				"To silence a domain, list it in provider.unchecked_domains",
 			what, len(domains), strings.Join(domains[:min(len(domains), 3)], ", ")))

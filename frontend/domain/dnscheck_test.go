@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/zone"
@@ -140,7 +141,7 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 				plan.due = time.Time{}
 			}
 		}
-		if got := strings.Join(w.ListDNSWarnings(), "\n"); (got == "") != (want == "") || !strings.Contains(got, want) {
+		if got := strings.Join(condition.ListTexts(w.ListDNSWarnings()), "\n"); (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Fatalf("want %q, got %q", want, got)
 		}
 	}
@@ -249,7 +250,7 @@ func TestLastingFaultHidesNoOther(t *testing.T) {
 	} {
 		w.names.Set(regexp.MustCompile("(?m)^.*("+step.removed+").*$").ReplaceAllString(good, ""))
 		w.must(w.CheckRecords(t.Context(), "example.net"))
-		if got := regexp.MustCompile(`the (\w+) records of ([^.]+).*?check example.net`).ReplaceAllString(fmt.Sprint(w.ListDNSWarnings()), "$1 $2"); got != step.want {
+		if got := regexp.MustCompile(`the (\w+) records of ([^.]+).*?check example.net`).ReplaceAllString(fmt.Sprint(condition.ListTexts(w.ListDNSWarnings())), "$1 $2"); got != step.want {
 			t.Errorf("without %q: got %v, want %s", step.removed, got, step.want)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore/lookup"
@@ -109,7 +110,8 @@ func (c *Checker) recordOverload(client netip.Addr) {
 		return
 	}
 	c.overload = fmt.Sprintf("a network (such as %s) has reached its limit of unanswered DNS queries, "+
-		"and its mail is deferred; check the resolver, or block that network in the firewall", admission.FindSite(client))
+		"and its mail is deferred; check the resolver (dig), or block that network in the firewall",
+		admission.FindSite(client))
 	c.overloadUntil = time.Now().Add(2 * time.Minute)
 	if c.cfg.Log != nil {
 		c.cfg.Log.Warn(c.overload)
@@ -118,14 +120,14 @@ func (c *Checker) recordOverload(client netip.Addr) {
 
 // ListWarnings returns lines for cluster status if CheckUnconfirmed has met a forgery in the last day,
 // or if a message was deferred lately.
-func (c *Checker) ListWarnings() (lines []string) {
+func (c *Checker) ListWarnings() (lines []condition.Condition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Now().Before(c.warnUntil) {
-		lines = append(lines, unconfirmedWarning)
+		lines = append(lines, loopbackForged.New("", unconfirmedWarning))
 	}
 	if time.Now().Before(c.overloadUntil) {
-		lines = append(lines, c.overload)
+		lines = append(lines, dnsOverloaded.New("", "%s", c.overload))
 	}
 	return lines
 }

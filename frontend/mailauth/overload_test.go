@@ -30,7 +30,7 @@ func TestWaitingQueriesAreLimited(t *testing.T) {
 			deferred++
 		}
 	}
-	if w := c.ListWarnings(); deferred == 0 || len(w) != 1 || !strings.Contains(w[0], "2001:db8:1::/48") {
+	if w := c.ListWarnings(); deferred == 0 || len(w) != 1 || !strings.Contains(w[0].Text, "2001:db8:1::/48") {
 		t.Errorf("%d messages were deferred, with the warnings %q", deferred, w)
 	}
 	if r := from("192.0.2.1", "bank.example"); r.Deferred {

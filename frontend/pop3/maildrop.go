@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"time"
 	"unsafe"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"
@@ -99,22 +99,29 @@ func (s *clientSession) closeMaildrop() {
 
 // ListWarnings returns the line of cluster status about an import that has kept a user out
 // for more than an hour.
-func (srv *Server) ListWarnings() []string {
+func (srv *Server) ListWarnings() []condition.Condition {
 	a := srv.waiting.Load()
 	if a == nil {
 		return nil
 	}
 	table, err := uidl.Read(a)
-	if err != nil || time.Since(time.Unix(table.Importing, 0)) < time.Hour {
-		return nil
+	if err == nil {
+		if time.Since(time.Unix(table.Importing, 0)) < time.Hour {
+			return nil
+		}
+		err = table.Load(a)
 	}
-	if err := table.Load(a); !errors.Is(err, mailstore.ErrImporting) {
+	switch {
+	case err == nil, errors.Is(err, mailstore.ErrNoAccount):
 		srv.waiting.CompareAndSwap(a, nil)
 		return nil
+	case errors.Is(err, mailstore.ErrImporting):
+		const format = "it refuses POP3 logins of %[1]s during an unfinished import; " +
+			"repeat that, or run altmail account import %[1]s --abandon"
+		return []condition.Condition{importUnfinished.New(a.Address(), format, a.Address())}
 	}
-	const format = "it refuses POP3 logins of %[1]s during an unfinished import; " +
-		"repeat that, or run altmail account import %[1]s --abandon"
-	return []string{fmt.Sprintf(format, a.Address())}
+	return []condition.Condition{condition.Unreadable.New("pop3",
+		"it cannot read whether an import still keeps a POP3 user out (%v); run there: altmail check", err)}
 }
 
 // findMessage returns the index of the message with a number.

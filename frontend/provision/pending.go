@@ -3,12 +3,13 @@ package provision
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -38,17 +39,17 @@ func (s *Closures) ListPending(ctx context.Context) (pending []Pending, pause st
 	if err != nil {
 		return nil, "", err
 	}
-	return s.readPending()
-}
-
-// readPending is ListPending from this node's state.
-func (s *Closures) readPending() (pending []Pending, pause string, err error) {
-	now, err := s.Settings.ReadSituation()
-	if err != nil {
-		return nil, "", err
-	}
 	all, err := s.Lookup.ListTerms()
 	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+		return nil, "", err
+	}
+	return s.readPending(all)
+}
+
+// readPending is ListPending from this node's state, given the terms of all accounts.
+func (s *Closures) readPending(all map[mailstore.AccountID]lookup.Terms) (pending []Pending, pause string, err error) {
+	now, err := s.Settings.ReadSituation()
+	if err != nil {
 		return nil, "", err
 	}
 	for id, t := range all {
@@ -84,31 +85,36 @@ func (s *Closures) readPending() (pending []Pending, pause string, err error) {
 
 // erasureSummary caches the lines of cluster status, because making them reads all accounts.
 type erasureSummary struct {
-	mu              sync.Mutex
-	expires         time.Time
-	notes, warnings []string
+	mu         sync.Mutex
+	expires    time.Time
+	conditions []condition.Condition
 }
 
 // SummarizeErasures returns the lines of cluster status about pending erasures, from this node's
 // state. Notes describe the usual course, and warnings need the operator.
-func (s *Closures) SummarizeErasures(ctx context.Context) (notes, warnings []string) {
+func (s *Closures) SummarizeErasures(ctx context.Context) []condition.Condition {
 	c := &s.summary
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began := time.Now()
 	if began.After(c.expires) {
-		c.notes, c.warnings = s.describeErasures(ctx)
+		c.conditions = s.describeErasures(ctx)
 		c.expires = time.Now().Add(min(summaryShare*time.Since(began), time.Minute))
 	}
-	return c.notes, c.warnings
+	return c.conditions
 }
 
-func (s *Closures) describeErasures(ctx context.Context) (notes, warnings []string) {
-	pending, pause, err := s.readPending()
-	if err != nil {
-		return nil, []string{fmt.Sprintf("could not list the pending erasures: %v; try: altmail erasure list", err)}
+func (s *Closures) describeErasures(ctx context.Context) (out []condition.Condition) {
+	all, err := s.Lookup.ListTerms()
+	if err != nil { // after damage, the terms of the other accounts are still there
+		out = append(out, condition.Unreadable.New("terms", "could not read the terms of all accounts: %v; run: altmail check", err))
 	}
-	notes, warnings = s.Preservations.describePreservations(ctx, pending)
+	pending, pause, err := s.readPending(all)
+	if err != nil {
+		return append(out, condition.Unreadable.New("erasures",
+			"could not list the pending erasures: %v; try: altmail erasure list", err))
+	}
+	out = append(out, s.Preservations.describePreservations(ctx, pending)...)
 	pending = slices.DeleteFunc(pending, func(p Pending) bool { return p.ClosedBy == "" && !p.isUnpaid })
 	var erasures []time.Time
 	var signUps, kept, unpaid, due, stuck int
@@ -131,42 +137,54 @@ func (s *Closures) describeErasures(ctx context.Context) (notes, warnings []stri
 		}
 	}
 	if len(erasures) > 0 {
-		notes = append(notes, fmt.Sprintf(
+		out = append(out, erasurePending.New("",
 			"closed accounts that wait for their erasure: %d, the first at %s; "+
 				"see altmail erasure list. To stop that: altmail erasure pause",
 			len(erasures), formatTime(slices.MinFunc(erasures, time.Time.Compare))))
 	}
 	if signUps > 0 {
-		notes = append(notes, fmt.Sprintf("sign-ups that wait for their payment: %d; see altmail erasure list", signUps))
+		out = append(out, signUpsPending.New("", "sign-ups that wait for their payment: %d; see altmail erasure list", signUps))
 	}
 	if kept > 0 {
-		notes = append(notes, fmt.Sprintf("closed accounts that are kept: %d; altmail erasure list says why", kept))
+		out = append(out, accountsKept.New("", "closed accounts that are kept: %d; altmail erasure list says why", kept))
 	}
 	if unpaid > 0 {
-		notes = append(notes, fmt.Sprintf("accounts that need a payment: %d; see altmail erasure list", unpaid))
+		out = append(out, accountsUnpaid.New("", "accounts that need a payment: %d; see altmail erasure list", unpaid))
 	}
+	return append(out, s.describeObstacles(ctx, pause, due, stuck, len(pending) > signUps)...)
+}
+
+// describeObstacles returns what holds back automatic steps. due and stuck count the accounts whose
+// step is due, and whose erasure is overdue.
+func (s *Closures) describeObstacles(ctx context.Context, pause string, due, stuck int, needsNotices bool) (out []condition.Condition) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second) // the status must not wait for a majority
 	defer cancel()
 	var postmasterErr error
-	if len(pending) > signUps {
+	if needsNotices {
 		postmasterErr = s.Notifier.checkPostmaster(ctx)
 	}
 	cannotNotify := errors.Is(postmasterErr, mailstore.ErrNoAddress) || errors.Is(postmasterErr, mailstore.ErrNotPermitted)
 	switch {
 	case pause != "" && due > 0:
-		warnings = append(warnings, fmt.Sprintf(
+		out = append(out, erasureHeld.New("",
 			"%s, and holds back steps that are due (accounts: %d); review them and go on with: altmail erasure resume",
 			DescribePause(pause), due))
 	case pause != "":
-		notes = append(notes, DescribePause(pause)+"; to end that: altmail erasure resume")
+		out = append(out, erasurePaused.New("", "%s; to end that: altmail erasure resume", DescribePause(pause)))
 	case cannotNotify:
-		warnings = append(warnings, "erasures and steps of non-payment cannot be announced, because "+postmasterErr.Error())
+		out = append(out, postmasterUnusable.New("",
+			"erasures and steps of non-payment cannot be announced, because %v", postmasterErr))
 	case stuck > 0:
-		warnings = append(warnings, fmt.Sprintf(
+		out = append(out, erasureOverdue.New("",
 			"the erasure of closed accounts is overdue (accounts: %d); "+
 				"see altmail erasure list, altmail queue list and journalctl -u altmail", stuck))
 	}
-	return notes, warnings
+	isBusy := ctx.Err() != nil || errors.Is(postmasterErr, cluster.ErrUnavailable)
+	if postmasterErr != nil && !cannotNotify && !isBusy {
+		out = append(out, condition.Unreadable.New("postmaster",
+			"could not check the default postmaster: %v; run: altmail check", postmasterErr))
+	}
+	return out
 }
 
 // DescribePause returns a sentence without a full stop for the reason of a pause of erasure.

@@ -6,11 +6,12 @@ package provision
 import (
 	"context"
 	"encoding/json"
-	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -27,6 +28,10 @@ const (
 	// or preservedWithoutQuota bytes if it has no quota.
 	preservedQuotas       = 2
 	preservedWithoutQuota = 10 << 30
+	// endNotice is how long before the end of a preservation cluster status warns of it.
+	endNotice = 7 * 24 * time.Hour
+	// maxEndWarnings bounds those warnings, because a pause keeps preservations beyond their last day.
+	maxEndWarnings = 10
 
 	preserveVerb = "account preserve"
 )
@@ -319,50 +324,70 @@ func explainPreservation(t lookup.Terms) string {
 
 // describePreservations returns the lines of cluster status about the preserved ones among the pending
 // accounts. They name no account, because monitoring reads them too.
-func (s *Preservations) describePreservations(ctx context.Context, pending []Pending) (notes, warnings []string) {
+func (s *Preservations) describePreservations(ctx context.Context, pending []Pending) (out []condition.Condition) {
+	now, _ := s.Settings.ReadClock()
 	var lastDays []time.Time
 	var large int
+	ending := map[string]int{}
 	for _, p := range pending {
 		if p.PreservedUntil.IsZero() {
 			continue
 		}
 		lastDays = append(lastDays, p.PreservedUntil)
-		isLarge, err := s.isPreservedLarge(ctx, p.account)
+		kept, err := s.readPreserved(ctx, p.account.ID)
 		if err != nil {
-			warnings = []string{fmt.Sprintf("could not measure the preserved mail: %v; try: altmail erasure list", err)}
+			out = []condition.Condition{condition.Unreadable.New("preservations",
+				"could not measure the preserved mail: %v; try: altmail erasure list", err)}
 		}
-		if isLarge {
+		if isPreservedLarge(kept, p.account) {
 			large++
+		}
+		mayKeepMail := err != nil || kept.Messages > 0 || p.ClosedBy != ""
+		if mayKeepMail && findDayEnd(p.PreservedUntil).Sub(now) <= endNotice {
+			ending[p.PreservedUntil.Format(time.DateOnly)]++
 		}
 	}
 	if len(lastDays) == 0 {
-		return nil, nil
+		return nil
 	}
-	notes = []string{fmt.Sprintf("accounts that are preserved: %d, the first until %s; see altmail erasure list",
-		len(lastDays), slices.MinFunc(lastDays, time.Time.Compare).Format(time.DateOnly))}
+	out = append(out, accountsPreserved.New("", "accounts that are preserved: %d, the first until %s; see altmail erasure list",
+		len(lastDays), slices.MinFunc(lastDays, time.Time.Compare).Format(time.DateOnly)))
 	if large > 0 {
-		warnings = append(warnings, fmt.Sprintf(
+		out = append(out, preservedLarge.New("",
 			"preserved mail has grown far beyond the quota (accounts: %d), and nothing removes it; "+
 				"see altmail erasure list. Add disk space and raise the quota, or run: altmail account suspend ADDRESS",
 			large))
 	}
-	return notes, warnings
+	return append(out, describeEndings(ending)...)
+}
+
+// describeEndings announces the end of preservations, given their number by last day. No automatic step
+// destroys mail unannounced (H25), so each day has a warning and an alert of its own.
+func describeEndings(ending map[string]int) (out []condition.Condition) {
+	days := slices.Sorted(maps.Keys(ending))
+	for _, day := range days[:min(len(days), maxEndWarnings)] {
+		out = append(out, preservationEnding.New(day,
+			"a preservation ends after %s (accounts: %d), so the mail that it keeps will be erased; "+
+				"see altmail erasure list. Save the mail with altmail account export, or set a later day with altmail account preserve",
+			day, ending[day]))
+	}
+	return out
+}
+
+func (s *Preservations) readPreserved(ctx context.Context, id mailstore.AccountID) (lookup.Preserved, error) {
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
+		return lookup.Preserved{}, err
+	}
+	return a.ReadPreserved()
 }
 
 // isPreservedLarge reports whether an account's preserved mail is large enough for a warning.
-func (s *Preservations) isPreservedLarge(ctx context.Context, i lookup.AccountInfo) (bool, error) {
-	a, err := s.Lookup.Open(ctx, i.ID)
-	if err != nil {
-		return false, err
-	}
-	preserved, err := a.ReadPreserved()
-	if err != nil {
-		return false, err
-	}
+func isPreservedLarge(kept lookup.Preserved, i lookup.AccountInfo) bool {
 	if i.QuotaBytes == 0 {
-		return preserved.Bytes > preservedWithoutQuota, nil
+		return kept.Bytes > preservedWithoutQuota
 	}
-	return preserved.Bytes/preservedQuotas > i.QuotaBytes, nil
+	return kept.Bytes/preservedQuotas > i.QuotaBytes
 }
 
 // ParseOptionalDay returns the beginning of a day in UTC, which is written as 2027-01-31, or nil for "".

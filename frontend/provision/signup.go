@@ -7,13 +7,13 @@ package provision
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -122,7 +122,7 @@ func (s *SignUps) ListSignUpDomains() ([]string, error) {
 }
 
 // ListSignUpWarnings returns the lines of cluster status about sign-up, from this node's state.
-func (s *SignUps) ListSignUpWarnings() ([]string, error) {
+func (s *SignUps) ListSignUpWarnings() ([]condition.Condition, error) {
 	if !s.Settings.ReadPolicy().SignUp {
 		return nil, nil
 	}
@@ -131,13 +131,14 @@ func (s *SignUps) ListSignUpWarnings() ([]string, error) {
 		return nil, err
 	}
 	if obstacle != "" {
-		return []string{"accounts.signup is true, but nobody can sign up: " + obstacle}, nil
+		return []condition.Condition{signUpImpossible.New("",
+			"accounts.signup is true, but nobody can sign up: %s; see altmail billing status", obstacle)}, nil
 	}
 	all, err := lookup.ReadRecord[[]reservation](s.Lookup, recordSignUps)
 	if err != nil || len(all) < maxPending {
 		return nil, err
 	}
-	return []string{fmt.Sprintf("nobody can sign up, because %d sign-ups wait for their payment; "+
+	return []condition.Condition{signUpsFull.New("", "nobody can sign up, because %d sign-ups wait for their payment; "+
 		"see altmail erasure list, and the lines with msg=sign-up in the log", len(all))}, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 const (
@@ -169,20 +170,20 @@ func (m *Ports) update(log *slog.Logger, lost error) {
 }
 
 // ListWarnings returns the lines of cluster status about closed ports.
-func (m *Ports) ListWarnings() (out []string) {
+func (m *Ports) ListWarnings() (out []condition.Condition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
 	case errors.Is(m.lost, cluster.ErrDiskFull):
-		return []string{"its mail ports are closed until its disk has space; free some (df)"}
+		return []condition.Condition{PortsClosed.New("", "its mail ports are closed until its disk has space; free some (df)")}
 	case m.lost != nil:
-		return []string{"its mail ports are closed until it reaches a majority; " +
-			"check the other nodes and the network (systemctl status altmail on each)"}
+		return []condition.Condition{PortsClosed.New("", "its mail ports are closed until it reaches a majority; "+
+			"check the other nodes and the network (systemctl status altmail on each)")}
 	}
 	for _, p := range m.all {
 		p.mu.Lock()
 		if p.failure != nil {
-			out = append(out, fmt.Sprintf("it cannot open its %s port and keeps trying: %v; ss -lp shows who holds the port",
+			out = append(out, portTaken.New(p.name, "it cannot open its %s port and keeps trying: %v; ss -lp shows who holds the port",
 				p.name, p.failure))
 		}
 		p.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 // pipeSocket is a listener whose clients are sent over a channel.
@@ -57,7 +58,7 @@ func TestClosedPortsNameAFullDisk(t *testing.T) {
 	var log strings.Builder
 	m := new(Ports)
 	m.update(slog.New(slog.NewTextHandler(&log, nil)), errors.Join(cluster.ErrUnavailable, cluster.ErrDiskFull))
-	for _, text := range []string{log.String(), strings.Join(m.ListWarnings(), "")} {
+	for _, text := range []string{log.String(), strings.Join(condition.ListTexts(m.ListWarnings()), "")} {
 		if strings.Contains(text, "majority") || !strings.Contains(text, "disk") {
 			t.Errorf("the wrong cause: %s", text)
 		}
@@ -93,7 +94,7 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 		t.Helper()
 		<-time.After(d)
 		synctest.Wait()
-		if got := strings.Join(m.ListWarnings(), ""); open.Load() != want || !strings.Contains(got, warning) || (got == "") != want {
+		if got := strings.Join(condition.ListTexts(m.ListWarnings()), ""); open.Load() != want || !strings.Contains(got, warning) || (got == "") != want {
 			t.Fatalf("open: %t, warnings %q", open.Load(), got)
 		}
 	}

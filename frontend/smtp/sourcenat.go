@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+
+	"altmail.se/altmail/cluster/condition"
 )
 
 // A node warns if more than half of the last sourceWindow connections to port 25, and at
@@ -110,13 +112,13 @@ func (s *Sources) countRecent(a netip.Addr) int {
 }
 
 // ListWarnings returns the lines of cluster status about hidden clients.
-func (s *Sources) ListWarnings() []string {
+func (s *Sources) ListWarnings() []condition.Condition {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.hiding.IsValid() {
 		return nil
 	}
-	return []string{describeHiding(s.hiding)}
+	return []condition.Condition{clientsHidden.New("", "%s", describeHiding(s.hiding))}
 }
 
 func describeHiding(a netip.Addr) string {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -33,7 +34,9 @@ func (s *shop) expectErased(want bool) {
 // such line for "".
 func (s *shop) expectSummary(note, warning string) {
 	s.Helper()
-	notes, warnings := s.NewRules().Closures.SummarizeErasures(s.ctx) // without a cached summary
+	all := s.NewRules().Closures.SummarizeErasures(s.ctx) // without a cached summary
+	notes := condition.ListTexts(all, condition.Note)
+	warnings := condition.ListTexts(all, condition.Warning, condition.Problem)
 	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {
 		got := strings.Join(lines, "\n")
 		if !strings.Contains(got, *want) || (got == "") != (*want == "") {

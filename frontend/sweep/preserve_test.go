@@ -243,6 +243,21 @@ func TestStatusWarnsOfMuchPreservedMail(t *testing.T) {
 	s.expectSummary("accounts that are preserved: 1", "far beyond the quota")
 }
 
+func TestStatusWarnsBeforePreservationEnds(t *testing.T) {
+	const note = "accounts that are preserved: 1"
+	s := newShop(t)
+	s.Directory.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Store.Ring})
+	s.preserveAnna(0)
+	s.expectSummary(note, "") // it keeps nothing
+	s.deleteWithFolder("evidence")
+	s.Is(s.Commit.FinishPurges(s.ctx, s.Store.Open(s.Anna)), nil)
+	s.expectSummary(note, "a preservation ends after "+s.formatDate(0))
+	s.preserveAnna(7 * day)
+	s.expectSummary(note, "")
+	s.pass(day)
+	s.expectSummary(note, "a preservation ends after "+s.formatDate(6*day))
+}
+
 func TestWithheldRecordsAppearAfterTheDate(t *testing.T) {
 	s := newShop(t)
 	s.Directory.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Store.Ring})

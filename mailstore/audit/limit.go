@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 )
 
 const (
@@ -108,16 +109,16 @@ func (l *Log) runInTurn(ctx context.Context, write func(context.Context) error) 
 func (l *Log) Repeats() uint64 { return l.repeats.Load() }
 
 // Floods returns a warning for each event that flooded this node in the last hour.
-func (l *Log) Floods() (warnings []string) {
+func (l *Log) Floods() (warnings []condition.Condition) {
 	now := l.c.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for e, a := range l.limits {
 		if a.repeats >= floodAt && now.Sub(a.last).Abs() < onceFor {
-			warnings = append(warnings, floodWarning(e))
+			warnings = append(warnings, flooded.New(strings.TrimSpace(e.Verb+" "+e.Grant), "%s", floodWarning(e)))
 		}
 	}
-	slices.Sort(warnings)
+	slices.SortFunc(warnings, condition.Compare)
 	return warnings
 }
 

@@ -41,7 +41,7 @@ func TestFlood(t *testing.T) {
 	if n := len(r.list()); n != 2*limitBurst+1 || r.Repeats() != 2*floodAt {
 		t.Errorf("%d records, %d repeats", n, r.Repeats())
 	}
-	if w := r.Floods(); len(w) != 2 || !strings.Contains(w[0], "backup grant remove stolen") {
+	if w := r.Floods(); len(w) != 2 || !strings.Contains(w[0].Text, "backup grant remove stolen") {
 		t.Errorf("warnings: %q", w)
 	}
 	r.now = r.now.Add(onceFor)

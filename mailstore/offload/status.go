@@ -3,13 +3,13 @@ package offload
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -51,7 +51,7 @@ func (m *Manager) Status(ctx context.Context) (out Status, err error) {
 		Prefix:    s.Prefix,
 		After:     time.Duration(s.After) * time.Second,
 		MinSize:   s.MinSize,
-		Warnings:  append(m.ListWarnings(), m.ListNodeWarnings()...),
+		Warnings:  condition.ListTexts(append(m.ListWarnings(), m.ListNodeWarnings()...)),
 	}
 	if s.IsAttached() {
 		out.Age = reduceAge(out.After, m.measureDisks(ctx))
@@ -218,15 +218,17 @@ func (m *Manager) HasGarbage(ctx context.Context) (bool, error) {
 }
 
 // ListWarnings returns the lines of cluster status about the bucket.
-func (m *Manager) ListWarnings() (out []string) {
+func (m *Manager) ListWarnings() (out []condition.Condition) {
 	s, err := m.readSettings()
 	if err == nil && !s.IsAttached() {
 		return nil
 	}
 	if s.Recovered {
-		out = append(out, "the cluster was recovered, so no mail is offloaded or erased in the bucket. Make sure that no former node runs, then run: altmail bucket claim")
+		out = append(out, bucketUnclaimed.New("",
+			"the cluster was recovered, so no mail is offloaded or erased in the bucket. Make sure that no former node runs, then run: altmail bucket claim"))
 	} else if s.Foreign {
-		out = append(out, "another copy of this cluster uses the bucket, so no mail is offloaded or erased there. Stop that copy, then run: altmail bucket claim")
+		out = append(out, bucketForeign.New("",
+			"another copy of this cluster uses the bucket, so no mail is offloaded or erased there. Stop that copy, then run: altmail bucket claim"))
 	}
 	var missing uint64
 	for _, g := range m.cfg.Groups.Mail() {
@@ -236,24 +238,26 @@ func (m *Manager) ListWarnings() (out []string) {
 		missing += one.Missing
 		for _, task := range slices.Sorted(maps.Keys(r.Failures)) {
 			if s.runsTask(task) {
-				out = append(out, fmt.Sprintf(failureTexts[task], g, r.Failures[task]))
+				out = append(out, taskFailing.New(task, failureTexts[task], g, r.Failures[task]))
 			}
 		}
 	}
 	if missing > 0 {
-		out = append(out, fmt.Sprintf("objects in the bucket are missing or damaged, %d in all, so their messages cannot be read. "+
+		out = append(out, objectsMissing.New("", "objects in the bucket are missing or damaged, %d in all, so their messages cannot be read. "+
 			"altmail bucket status names them; restore them from a backup with: altmail bucket repair --repo REPO", missing))
 	}
 	oldest, deadErr := m.FindOldestDead()
 	err = errors.Join(err, deadErr)
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) {
-		return append(out, "the records of the bucket cannot be read; run: altmail check")
+		return append(out, condition.Unreadable.New("bucket",
+			"the records of the bucket cannot be read; run: altmail check"))
 	}
 	if len(out) > 0 || deadErr != nil {
 		return out
 	}
 	if m.cfg.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
-		out = append(out, "deleted mail may have stayed in the bucket for longer than store.erase_within; altmail bucket status shows the last sweeps")
+		out = append(out, erasureLate.New("",
+			"deleted mail may have stayed in the bucket for longer than store.erase_within; altmail bucket status shows the last sweeps"))
 	}
 	return out
 }
@@ -277,7 +281,7 @@ var failureTexts = map[string]string{
 }
 
 // ListNodeWarnings returns the line of cluster status about this node's way to the bucket.
-func (m *Manager) ListNodeWarnings() []string {
+func (m *Manager) ListNodeWarnings() []condition.Condition {
 	if s, err := m.readSettings(); err != nil || !s.IsAttached() {
 		return nil // ListWarnings reports the error
 	}
@@ -285,7 +289,8 @@ func (m *Manager) ListNodeWarnings() []string {
 	defer m.mu.Unlock()
 	o := m.outage
 	if o.probes >= 2 && m.cfg.Now().Sub(o.since) >= min(time.Minute, m.SettleTime()) {
-		return []string{fmt.Sprintf("the bucket fails for this node (%s), so offloaded mail may be unavailable. Check the store; altmail bucket set changes the address and keys",
+		return []condition.Condition{bucketUnreachable.New("",
+			"the bucket fails for this node (%s), so offloaded mail may be unavailable. Check the store; altmail bucket set changes the address and keys",
 			o.cause)}
 	}
 	return nil

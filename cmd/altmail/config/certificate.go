@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/net/publicsuffix"
+
+	"altmail.se/altmail/cluster/condition"
 )
 
 // ListMissingNames returns the names that this node must serve from tls.cert_file and that leaf
@@ -39,25 +41,30 @@ func (c *Config) ListMissingNames(leaf *x509.Certificate) []string {
 
 // ListCertificateFlaws returns why clients refuse the certificate of tls.cert_file, or soon
 // will, and what to do. It does not report one that has expired.
-func (c *Config) ListCertificateFlaws(leaf *x509.Certificate, now time.Time) (out []string) {
+func (c *Config) ListCertificateFlaws(leaf *x509.Certificate, now time.Time) (out []condition.Condition) {
 	if missing := c.ListMissingNames(leaf); len(missing) > 0 {
-		out = append(out, "tls.cert_file is not valid for "+strings.Join(missing, ", ")+"; get a certificate that is")
+		out = append(out, certificateUnfit.New("names",
+			"tls.cert_file is not valid for %s; get a certificate that is", strings.Join(missing, ", ")))
 	}
 	if leaf.Subject.CommonName == "" {
-		out = append(out, "tls.cert_file has no common name, so fetchmail, offlineimap and alpine refuse it; "+
-			"get a certificate with one")
+		out = append(out, certificateUnfit.New("common name",
+			"tls.cert_file has no common name, so fetchmail, offlineimap and alpine refuse it; "+
+				"get a certificate with one"))
 	}
 	if c.Provider.Domain != "" && !c.Outbound.LoopbackOnly && isSelfSigned(leaf) {
-		out = append(out, "tls.cert_file is self-signed, so mail clients refuse it; get a certificate from an authority")
+		out = append(out, certificateUnfit.New("self-signed",
+			"tls.cert_file is self-signed, so mail clients refuse it; get a certificate from an authority"))
 	}
 	notice := 14 * 24 * time.Hour
 	if leaf.NotAfter.Sub(leaf.NotBefore) < 21*24*time.Hour { // renewed every few days
 		notice = 60 * time.Hour
 	}
 	if now.Before(leaf.NotBefore) {
-		out = append(out, "tls.cert_file is not valid before "+leaf.NotBefore.Format(time.DateOnly)+"; check the clock")
+		out = append(out, certificateUnfit.New("not valid yet",
+			"tls.cert_file is not valid before %s; check the clock", leaf.NotBefore.Format(time.DateOnly)))
 	} else if left := leaf.NotAfter.Sub(now); left >= 0 && left < notice {
-		out = append(out, "tls.cert_file expires on "+leaf.NotAfter.Format(time.DateOnly)+"; renew it")
+		out = append(out, certificateExpiring.New("",
+			"tls.cert_file expires on %s; renew it", leaf.NotAfter.Format(time.DateOnly)))
 	}
 	return out
 }

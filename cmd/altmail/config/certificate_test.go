@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -32,7 +33,7 @@ func TestCertificateFlaws(t *testing.T) {
 		got := cfg.ListCertificateFlaws(&x509.Certificate{
 			Subject: pkix.Name{CommonName: c.commonName}, DNSNames: strings.Fields(c.names), NotBefore: now.AddDate(0, 0, -c.age), NotAfter: now.AddDate(0, 0, c.left),
 		}, now)
-		if c.want == "" && got != nil || c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want)) {
+		if c.want == "" && got != nil || c.want != "" && (len(got) != 1 || !strings.Contains(got[0].Text, c.want)) {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}
@@ -55,7 +56,7 @@ func TestSelfSignedFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := cfg.ListCertificateFlaws(c.Leaf, time.Now()); !strings.Contains(strings.Join(got, "\n"), "self-signed") {
+	if got := cfg.ListCertificateFlaws(c.Leaf, time.Now()); !strings.Contains(strings.Join(condition.ListTexts(got), "\n"), "self-signed") {
 		t.Errorf("%q", got)
 	}
 }

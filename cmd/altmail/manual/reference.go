@@ -6,6 +6,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 
@@ -79,6 +80,22 @@ func FormatSettingReference() string {
 			restart = "yes"
 		}
 		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s | %s |\n", s.Key, defaults.Get(s), scope, restart, escapeMarkdown(s.Comment))
+	}
+	return b.String()
+}
+
+const aboutConditions = "Each problem, warning and note of `altmail cluster status` has one of these codes. " +
+	"A code keeps its meaning in all later versions, but the text beside it may change. " +
+	"The node and the subject distinguish the conditions of one code. " +
+	"[Monitoring](../operations.md#monitoring) describes the status, the alerts and the metric."
+
+// FormatConditionReference returns docs/reference/conditions.md.
+func FormatConditionReference(kinds []condition.Kind) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "# Conditions\n\n%s\n\n%s\n\n", generatedNote, aboutConditions)
+	b.WriteString("| code | severity | subject | meaning | what helps |\n|---|---|---|---|---|\n")
+	for _, k := range kinds {
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", k.Code, k.Severity, k.Subject, k.Meaning, k.Remedy)
 	}
 	return b.String()
 }

@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/alert"
@@ -148,19 +149,21 @@ func (n *Node) findContact(ctx context.Context, address string) (contact, error)
 }
 
 // listContactNotes returns a note if a contact would get no alert during a lost majority.
-func (n *Node) listContactNotes(ctx context.Context, address string) []string {
+func (n *Node) listContactNotes(ctx context.Context, address string) []condition.Condition {
 	if address == "" {
 		return nil
 	}
 	c, err := n.findContact(ctx, address)
 	if err != nil {
-		return []string{fmt.Sprintf("provider.contact %s may get no alerts: %v", address, err)}
+		return []condition.Condition{contactUnresolved.New("",
+			"provider.contact %s may get no alerts: %v; altmail config set provider.contact changes it", address, err)}
 	}
 	if len(c.outside) > 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("provider.contact %s is on this cluster, so it hears of a lost majority only afterwards; "+
-		"choose an address at another provider, or forward its mail to one with altmail address forward", address)}
+	return []condition.Condition{contactLocal.New("",
+		"provider.contact %s is on this cluster, so it hears of a lost majority only afterwards; "+
+			"choose an address at another provider, or forward its mail to one with altmail address forward", address)}
 }
 
 // isRestricted reports whether the contact's account would defer a mail or not forward it, as

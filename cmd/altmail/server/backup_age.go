@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -66,17 +68,23 @@ func (n *Node) readBackupAge() (time.Duration, error) {
 	return p.Age(n.clusterTime()), err
 }
 
-func (n *Node) backupWarnings() []string {
-	age, err := n.readBackupAge()
+// describeBackups returns the last backup for cluster status, or nil if that is unknown, and a warning
+// if one is due.
+func (n *Node) describeBackups() (*adminpb.BackupSummary, []condition.Condition) {
+	pulls, err := lookup.ReadRecord[grant.Pulls](n.lookup, grant.PullsRecord)
 	if err != nil {
-		return []string{"the time of the last backup cannot be read; run: altmail check"}
+		return nil, []condition.Condition{condition.Unreadable.New("backup",
+			"the time of the last backup cannot be read; run: altmail check")}
 	}
+	age := pulls.Age(n.clusterTime())
+	summary := &adminpb.BackupSummary{Pulled: len(pulls.Last) > 0, AgeSeconds: uint32(age.Seconds())}
 	limit := time.Duration(n.currentConfig().Provider.BackupWithin)
 	if limit <= 0 || age <= limit {
-		return nil
+		return summary, nil
 	}
-	return []string{fmt.Sprintf("no backup has been pulled for %s; run systemctl start altmail-backup on the backup host. "+
-		"altmail backup grant list shows the last pulls, and docs/backup.md the setup", formatAge(age))}
+	return summary, []condition.Condition{backupOverdue.New("",
+		"no backup has been pulled for %s; run systemctl start altmail-backup on the backup host. "+
+			"altmail backup grant list shows the last pulls, and docs/backup.md the setup", formatAge(age))}
 }
 
 func formatAge(age time.Duration) string {

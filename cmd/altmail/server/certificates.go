@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
@@ -239,22 +240,25 @@ func (n *Node) findEarliestExpiry() time.Time {
 	return earliest
 }
 
-func (n *Node) listCertificateWarnings() (out []string) {
+func (n *Node) listCertificateWarnings() (out []condition.Condition) {
 	c := n.currentConfig()
 	hasFile := n.cfg.TLS.CertFile != ""
 	if hasFile {
 		for _, flaw := range c.ListCertificateFlaws(n.cert.OwnLeaf(), time.Now()) {
-			out = append(out, flaw+", then run systemctl reload altmail")
+			flaw.Text += ", then run systemctl reload altmail"
+			out = append(out, flaw)
 		}
 	}
 	if why := n.cert.Refusal(); why != "" {
-		out = append(out, "it keeps its previous certificate until its next start, because "+why+"; replace tls.cert_file and run altmail config check")
+		out = append(out, certificateRefused.New("",
+			"it keeps its previous certificate until its next start, because %s; replace tls.cert_file and run altmail config check", why))
 	}
 	// With an authority, the cluster's warnings name what is missing.
 	hasSource := hasFile || c.ACME.Directory != ""
 	isPublic := !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey())
 	if isPublic && !hasSource {
-		out = append(out, "it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt)
+		out = append(out, certificateUnmanaged.New("",
+			"it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt))
 	}
 	return out
 }

@@ -11,37 +11,47 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore"
 )
 
 // moreSpace names the lasting remedies for a disk that fills up.
 const moreSpace = "use a larger disk or a bucket for old mail (altmail bucket attach, docs/capacity.md)"
 
 // localProblems returns this node's problems outside its groups.
-func (n *Node) localProblems() (out []string) {
+func (n *Node) localProblems() (out []condition.Condition) {
 	out = slices.Concat(n.intakeWarnings(), n.senderWarnings(), n.junkWarnings(), n.audit.Floods())
 	hasSpace, reads := n.bodies.Disk()
 	if !reads {
-		out = append(out, "its disk fails reads; mail is read from other nodes. Check it (dmesg, altmail check) and replace it")
+		out = append(out, diskFailing.New("",
+			"its disk fails reads; mail is read from other nodes. Check it (dmesg, altmail check) and replace it"))
 	}
 	if n.space.Waited() > 0 || n.bodies.Full() {
-		out = append(out, alert.DiskFull+"; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
+		out = append(out, condition.DiskFull.New("",
+			"its disk is full; it refuses mail and continues by itself when there is space. Free some (df %s)", n.cfg.DataDir))
 	} else if !hasSpace {
-		out = append(out, "its disk is nearly full; it takes no new mail. Free some space (df "+n.cfg.DataDir+"), or "+moreSpace)
+		out = append(out, condition.DiskNearlyFull.New("",
+			"its disk is nearly full; it takes no new mail. Free some space (df %s), or "+moreSpace, n.cfg.DataDir))
 	}
 	if time.Now().After(n.cert.OwnLeaf().NotAfter) {
-		out = append(out, "its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail")
+		out = append(out, certificateExpired.New("",
+			"its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail"))
 	}
 	if why := n.cert.Failure(); why != "" {
-		out = append(out, "it WILL NOT START AGAIN until its certificate is fixed: "+why+"; repair the files until altmail config check passes")
+		out = append(out, certificateBroken.New("",
+			"it WILL NOT START AGAIN until its certificate is fixed: %s; repair the files until altmail config check passes", why))
 	}
 	return out
 }
 
-// localWarnings returns this node's lines of cluster status that do not affect leadership.
-func (n *Node) localWarnings() []string {
+// listNodeConditions returns this node's conditions outside its groups. It runs for every report of
+// the node, so each source must be cheap.
+func (n *Node) listNodeConditions() []condition.Condition {
 	return slices.Concat(
+		n.localProblems(),
 		n.settings.ListWarnings(),
 		n.listCertificateWarnings(),
 		n.listKeyringWarnings(),
@@ -56,20 +66,65 @@ func (n *Node) localWarnings() []string {
 }
 
 // intakeWarnings returns the lines of cluster status about deferred mail.
-func (n *Node) intakeWarnings() (out []string) {
+func (n *Node) intakeWarnings() (out []condition.Condition) {
 	out = slices.Concat(n.ports.ListWarnings(), n.sources.ListWarnings(), n.pop3.ListWarnings())
 	if checker := n.policy.checker.Load(); checker != nil {
 		out = append(out, checker.ListWarnings()...)
 	}
 	if n.mx.Stats().Memory.Short || n.imap.AppendMemory().Short {
-		out = append(out, "it defers some incoming messages for lack of memory; block the senders, or raise limits.memory_in_flight in its file and run systemctl restart altmail")
+		out = append(out, intakeMemoryShort.New("",
+			"it defers some incoming messages for lack of memory; block the senders, or raise limits.memory_in_flight in its file and run systemctl restart altmail"))
 	}
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
 	_, refusedRecently := n.commit.ReserveRefusals()
 	if low && refusedRecently {
-		out = append(out, "disk space is low, so the largest accounts get no new mail; "+moreSpace+", or delete mail (altmail account list); recoverable mail needs altmail account deleted purge ACCOUNT")
+		out = append(out, diskLow.New("",
+			"disk space is low, so the largest accounts get no new mail; "+moreSpace+", or delete mail (altmail account list); recoverable mail needs altmail account deleted purge ACCOUNT"))
 	}
 	return out
+}
+
+// describeCluster returns the parts of cluster status that are the same on every node. It reads only
+// this node's state.
+func (n *Node) describeCluster(ctx context.Context, growth *states.GrowthAdvice) admin.Overview {
+	queued := n.sender.runner.Stats()
+	waiting := queued.Held[mailstore.NotHeld]
+	backup, backupConditions := n.describeBackups()
+	return admin.Overview{
+		Queue: &adminpb.QueueSummary{
+			Waiting:       uint32(waiting),
+			Held:          uint32(queued.Entries - waiting),
+			OldestSeconds: uint32(queued.Oldest.Seconds()),
+		},
+		Backup: backup,
+		Conditions: slices.Concat(
+			n.queueProblems(queued),
+			n.listLoginConditions(),
+			n.acme.ListWarnings(),
+			n.domains.ListDNSWarnings(),
+			backupConditions,
+			n.offload.ListWarnings(),
+			growth.ListWarnings(),
+			n.brake.ListWarnings(),
+			n.provision.Closures.SummarizeErasures(ctx),
+			n.billing.SummarizeBilling(),
+			n.listContactNotes(ctx, n.currentConfig().Provider.Contact),
+		),
+	}
+}
+
+// listLoginConditions returns a warning while logins are closed.
+func (n *Node) listLoginConditions() []condition.Condition {
+	err := n.lookup.CheckLoginsOpen()
+	if errors.Is(err, mailstore.ErrLoginsClosed) {
+		return []condition.Condition{loginsClosed.New("", "logins are closed since a restore or recovery, so no user can read or send mail; "+
+			"repeat the changes that it has undone, then run: altmail cluster open")}
+	}
+	if err != nil {
+		return []condition.Condition{condition.Unreadable.New("logins",
+			"could not read whether logins are open: %v; run: altmail check", err)}
+	}
+	return nil
 }
 
 // readinessProbes are the lines of /readyz.

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/frontend/smtp/junk"
@@ -188,24 +189,29 @@ func (f trainingFile) save(p junk.Progress) error {
 }
 
 // junkWarnings returns the lines of cluster status about failing filters.
-func (n *Node) junkWarnings() (out []string) {
+func (n *Node) junkWarnings() (out []condition.Condition) {
 	s := n.junk.judge.Load().Stats()
+	kind := filterFailing
 	fate := "accepted without its verdict"
 	if n.currentConfig().Junk.OnFailure == "defer" {
+		kind = filterDeferring
 		fate = "deferred"
 	}
 	for _, h := range s.Filters {
 		if h.Failing {
-			out = append(out, fmt.Sprintf("its %s does not answer, so incoming mail is %s; start the filter, or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
+			out = append(out, kind.New(h.Name,
+				"its %s does not answer, so incoming mail is %s; start the filter, or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
 		}
 	}
 	for _, h := range s.Blocklists {
 		if h.Failing {
-			out = append(out, fmt.Sprintf("its %s gives no usable answers; use a resolver of your own, or change junk.blocklists (altmail config set)", h.Name))
+			out = append(out, blocklistFailing.New(h.Name,
+				"its %s gives no usable answers; use a resolver of your own, or change junk.blocklists (altmail config set)", h.Name))
 		}
 	}
 	if t := n.junk.trainer.Load(); t != nil && t.Stats().Err != nil {
-		out = append(out, "it cannot train rspamd and will catch up later; its log gives the reason (journalctl -u altmail)")
+		out = append(out, trainingFailing.New("",
+			"it cannot train rspamd and will catch up later; its log gives the reason (journalctl -u altmail)"))
 	}
 	return out
 }

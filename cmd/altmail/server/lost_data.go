@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -110,11 +111,15 @@ func (n *Node) watchData(ctx context.Context) {
 
 // listKeyringWarnings returns a line of cluster status if the keyring's file is gone. The node does
 // not stop, because it may have the last copy of the keys in its memory.
-func (n *Node) listKeyringWarnings() []string {
+func (n *Node) listKeyringWarnings() []condition.Condition {
 	_, err := os.Stat(n.cfg.KeyringPath())
-	if !errors.Is(err, os.ErrNotExist) {
+	if err == nil {
 		return nil
 	}
-	return []string{"it WILL NOT START AGAIN, because " + n.cfg.KeyringPath() + " is missing; " +
-		"put that file back, or pull a backup and replace the node (altmail cluster leave)"}
+	if !errors.Is(err, os.ErrNotExist) {
+		return []condition.Condition{condition.Unreadable.New("keyring",
+			"it cannot check its keyring file (%v); run there: altmail config check", err)}
+	}
+	return []condition.Condition{keyringMissing.New("", "it WILL NOT START AGAIN, because %s is missing; "+
+		"put that file back, or pull a backup and replace the node (altmail cluster leave)", n.cfg.KeyringPath())}
 }

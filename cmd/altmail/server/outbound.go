@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
@@ -206,9 +207,10 @@ func (n *Node) bounce(ctx context.Context, e *lookup.Entry) error {
 
 // senderWarnings returns this node's obstacles to sending. Without queued mail, those of its
 // connectivity are only logged, so that a cluster that never sends stays healthy.
-func (n *Node) senderWarnings() (out []string) {
+func (n *Node) senderWarnings() (out []condition.Condition) {
 	if warnings, blocked := n.sender.runner.Blocked(); blocked {
-		out = append(out, "it leaves outgoing mail to the other nodes; "+strings.Join(warnings, "; ")+". Run altmail config check there; altmail queue list shows what waits")
+		out = append(out, sendingBlocked.New("", "it leaves outgoing mail to the other nodes; %s. "+
+			"Run altmail config check there; altmail queue list shows what waits", strings.Join(warnings, "; ")))
 	}
 	if all := n.sender.runner.Blocklistings(); len(all) > 0 {
 		b := all[0]
@@ -216,15 +218,15 @@ func (n *Node) senderWarnings() (out []string) {
 		if len(all) > 1 {
 			others = fmt.Sprintf(" and %d more", len(all)-1)
 		}
-		out = append(out, fmt.Sprintf("its address is refused as blocklisted (such as by %s%s: %q), so that mail waits for a node that is accepted. Ask for delisting; "+
-			"until then: altmail route set %s --via NODE, or --relay HOST:PORT", b.Host, others, b.Reply, b.Domain))
+		out = append(out, senderBlocklisted.New("",
+			"its address is refused as blocklisted (such as by %s%s: %q), so that mail waits for a node that is accepted. Ask for delisting; "+
+				"until then: altmail route set %s --via NODE, or --relay HOST:PORT", b.Host, others, b.Reply, b.Domain))
 	}
 	return out
 }
 
 // queueProblems returns the lines of cluster status about the outbound queue.
-func (n *Node) queueProblems() (out []string) {
-	s := n.sender.runner.Stats()
+func (n *Node) queueProblems(s queue.Stats) (out []condition.Condition) {
 	for reason, entries := range s.Held {
 		hold := mailstore.Hold(reason)
 		if entries == 0 || hold == mailstore.NotHeld {
@@ -234,14 +236,17 @@ func (n *Node) queueProblems() (out []string) {
 		if hold == mailstore.HoldLimit {
 			why += ": " + s.Limits.String()
 		}
-		out = append(out, fmt.Sprintf("held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
+		out = append(out, queueHeld.New(hold.String(),
+			"held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
 	}
 	if host := n.currentConfig().Outbound.Smarthost; host != "" && s.Deferred > 4*time.Minute {
-		out = append(out, "mail waits for the smarthost "+host+"; altmail queue list shows the replies, and altmail config set outbound.smarthost changes it")
+		out = append(out, smarthostFailing.New("",
+			"mail waits for the smarthost %s; altmail queue list shows the replies, and altmail config set outbound.smarthost changes it", host))
 	}
 	// One dead domain is normal. Old mail together with a long queue is not.
 	if waiting := s.Held[mailstore.NotHeld]; waiting >= 100 && s.Oldest > time.Hour {
-		out = append(out, fmt.Sprintf("%d entries wait in the outbound queue, the oldest for %s; altmail queue list shows the replies", waiting, s.Oldest.Round(time.Minute)))
+		out = append(out, queueLong.New("",
+			"%d entries wait in the outbound queue, the oldest for %s; altmail queue list shows the replies", waiting, s.Oldest.Round(time.Minute)))
 	}
 	return out
 }

@@ -112,6 +112,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)
 	}
+	growth := states.NewGrowthAdvice(n.states, n.clock.now)
 	return admin.New(admin.Config{
 		Lookup:          n.lookup,
 		Commit:          n.commit,
@@ -141,18 +142,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 		Metrics:         n.metricsCollector(),
 		Live:            []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready:           n.readinessProbes(),
-		Problems:        n.queueProblems,
-		Warnings: []func() []string{
-			n.acme.ListWarnings,
-			n.domains.ListDNSWarnings,
-			n.backupWarnings,
-			n.offload.ListWarnings,
-			states.NewGrowthAdvice(n.states, n.clock.now).ListWarnings,
-			n.brake.ListWarnings,
-		},
-		Notes: func(ctx context.Context) []string {
-			return n.listContactNotes(ctx, n.currentConfig().Provider.Contact)
-		},
+		Overview:        func(ctx context.Context) admin.Overview { return n.describeCluster(ctx, growth) },
 	})
 }
 

@@ -1,5 +1,5 @@
-// Package alert mails each line of cluster status to the operator, once when it begins and
-// once when it ends.
+// Package alert mails each problem and warning of cluster status to the operator, once when it
+// begins and once when it ends. It identifies them by code, node and subject.
 //
 // Every node watches the status. The directory's leader commits a change of the mailed
 // lines together with the mail that reports it, and then queues that mail under a stored
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -34,12 +35,13 @@ const (
 	retryPause  = 30 * time.Second
 
 	maxLines        = 200
+	maxMore         = 7
 	maxLineBytes    = 900
 	maxMailsPerHour = 20
 )
 
 // recordName names the record that holds state.
-const recordName = "alerts"
+const recordName = "alerts/conditions"
 
 // state is what the contact has been told. The JSON names are frozen.
 type state struct {
@@ -47,6 +49,8 @@ type state struct {
 	Lines   map[string]line `json:"lines,omitempty"`  // by makeKey
 	Outbox  *Mail           `json:"outbox,omitempty"` // committed, but perhaps not queued
 	Mailed  []int64         `json:"mailed,omitempty"` // times of the last hour's mails
+	// Inherited has the beginning of each line that was taken from the former record, by key.
+	Inherited map[string]int64 `json:"inherited,omitempty"`
 }
 
 // line is a line that was mailed. Times are in seconds since the Unix epoch.
@@ -55,6 +59,12 @@ type line struct {
 	Began  int64  `json:"began"`
 	Ended  int64  `json:"ended,omitempty"`
 	Begins int    `json:"begins"`
+
+	Code condition.Code `json:"code,omitempty"` // empty in a line of version 0.1.0
+	Node string         `json:"node,omitempty"`
+	Form string         `json:"form,omitempty"` // see findForm
+	// More counts the further conditions in Text. An open line is mailed again if it grows.
+	More int `json:"more,omitempty"`
 }
 
 func (l line) isOpen() bool { return l.Begins > 0 && l.Ended == 0 }
@@ -88,8 +98,8 @@ type Config struct {
 // Mailer watches the status on one node.
 type Mailer struct {
 	Config
-	present map[string]time.Time // since when a line has been in the status
-	absent  map[string]time.Time // since when a mailed line has not
+	present map[string]time.Time // since when a line that is news has been in the status
+	absent  map[string]time.Time // since when a mailed line has not been there
 	stuck   time.Time            // since when the cluster cannot commit
 	retry   time.Time            // of a mail that failed
 }
@@ -129,6 +139,11 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return err
 	}
+	former, err := lookup.ReadRecord[state](m.Lookup, formerRecordName)
+	if err != nil {
+		return err
+	}
+	known.inheritLines(former, contact)
 	lines := status.indexLines()
 	if status.Stuck {
 		m.present = nil
@@ -136,17 +151,21 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 		return m.reportOutage(ctx, now, contact, status, known)
 	}
 	m.stuck = time.Time{}
-	if err := m.recordOutage(ctx, contact, status); err != nil {
+	if err := m.recordOutage(ctx, contact, status, former); err != nil {
 		return err
 	}
 	m.observe(now, status, lines, known)
 	if !m.Leads() || now.Before(m.retry) {
 		return nil
 	}
-	if known.Outbox == nil && m.advance(&known, now, contact, status, lines) {
+	if err := m.settleFormerRecord(ctx, now, contact, status, former); err != nil {
+		return err
+	}
+	if known.Outbox == nil && m.advance(&known, now, status, lines) {
 		err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
+			s.inheritLines(former, contact)
 			if s.Outbox == nil {
-				m.advance(s, now, contact, status, lines)
+				m.advance(s, now, status, lines)
 			}
 			known = *s
 			return nil
@@ -158,11 +177,11 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	if known.Outbox == nil {
 		return nil
 	}
-	return m.flush(ctx, now, contact, known.Outbox)
+	return m.flush(ctx, now, recordName, contact, known.Outbox)
 }
 
 // observe notes since when each line has been present or absent.
-func (m *Mailer) observe(now time.Time, status Status, lines map[string]string, known state) {
+func (m *Mailer) observe(now time.Time, status Status, lines map[string]line, known state) {
 	present := map[string]time.Time{}
 	absent := map[string]time.Time{}
 	carry := func(to, from map[string]time.Time, key string) {
@@ -171,12 +190,13 @@ func (m *Mailer) observe(now time.Time, status Status, lines map[string]string, 
 			to[key] = now
 		}
 	}
-	for key := range lines {
-		carry(present, m.present, key)
+	for key, l := range lines {
+		if known.isNews(key, l) {
+			carry(present, m.present, key)
+		}
 	}
 	for key, l := range known.Lines {
-		// A node that is down cannot report its own lines.
-		if _, ok := lines[key]; !ok && l.isOpen() && !status.namesDownNode(l.Text) {
+		if _, ok := lines[key]; !ok && l.isOpen() && !status.hidesLine(l) {
 			carry(absent, m.absent, key)
 		}
 	}
@@ -192,19 +212,33 @@ func (s *state) setContact(contact string) {
 	}
 }
 
+// isNews reports whether the contact has not been told of a line, or not of all its conditions.
+func (s *state) isNews(key string, l line) bool {
+	mailed := s.Lines[key]
+	return !mailed.isOpen() || l.More > mailed.More
+}
+
 // open notes the beginning of a line. It reports false if there is no room.
-func (s *state) open(key, text string, began time.Time) bool {
+func (s *state) open(key string, l line, began time.Time) bool {
 	if _, ok := s.Lines[key]; !ok && len(s.Lines) >= maxLines {
 		return false
 	}
-	s.Lines[key] = line{Text: text, Began: began.Unix(), Begins: s.Lines[key].Begins + 1}
+	if key == outageKey { // version 0.1.0 stores it without a code
+		l.Code = majorityLost.Code
+	}
+	l.Began = began.Unix()
+	l.Begins = s.Lines[key].Begins
+	if !s.Lines[key].isOpen() {
+		l.Begins++
+	}
+	s.Lines[key] = l
 	return true
 }
 
 // listDue returns the keys of the lines whose beginning or end is to be mailed at a time.
-func (m *Mailer) listDue(s *state, at time.Time) (begun, ended []string) {
+func (m *Mailer) listDue(s *state, lines map[string]line, at time.Time) (begun, ended []string) {
 	for key, since := range m.present {
-		if !s.Lines[key].isOpen() && at.Sub(since) >= grace {
+		if s.isNews(key, lines[key]) && at.Sub(since) >= grace {
 			begun = append(begun, key)
 		}
 	}
@@ -222,40 +256,43 @@ func (m *Mailer) listDue(s *state, at time.Time) (begun, ended []string) {
 }
 
 // advance puts the changes that are due into s and its outbox, and reports whether there are any.
-func (m *Mailer) advance(s *state, now time.Time, contact string, status Status, lines map[string]string) bool {
-	s.setContact(contact)
+func (m *Mailer) advance(s *state, now time.Time, status Status, lines map[string]line) bool {
 	s.Mailed = slices.DeleteFunc(s.Mailed, func(at int64) bool { return now.Sub(time.Unix(at, 0)).Abs() >= time.Hour })
 	maps.DeleteFunc(s.Lines, func(_ string, l line) bool {
 		return !l.isOpen() && (now.Sub(time.Unix(l.Ended, 0)) > forgetAfter || len(s.Lines) >= maxLines)
 	})
-	begun, ended := m.listDue(s, now)
+	begun, ended := m.listDue(s, lines, now)
 	if len(begun)+len(ended) == 0 || len(s.Mailed) >= maxMailsPerHour {
 		return false
 	}
-	var news, over []line
-	begun, ended = m.listDue(s, now.Add(together))
+	var c changes
+	begun, ended = m.listDue(s, lines, now.Add(together))
 	for _, key := range begun {
 		if s.open(key, lines[key], m.present[key]) {
-			news = append(news, s.Lines[key])
+			c.begun = append(c.begun, s.Lines[key])
 		}
 	}
 	for _, key := range ended {
 		l := s.Lines[key]
 		l.Ended = m.absent[key].Unix()
 		s.Lines[key] = l
-		over = append(over, l)
+		if status.mayContinue(l) {
+			c.replaced = append(c.replaced, l)
+		} else {
+			c.resolved = append(c.resolved, l)
+		}
 	}
-	if len(news)+len(over) == 0 {
+	if len(c.begun)+len(ended) == 0 {
 		return false
 	}
-	s.Outbox = composeMail(now, status.Self, news, over, len(lines))
+	s.Outbox = composeMail(now, status.Self, c, len(lines))
 	s.Mailed = append(s.Mailed, now.Unix())
 	return true
 }
 
-// flush queues the mail in the outbox, or sends it directly if the queue refuses it, as
+// flush queues the mail in a record's outbox, or sends it directly if the queue refuses it, as
 // it does when the disks are nearly full.
-func (m *Mailer) flush(ctx context.Context, now time.Time, contact string, mail *Mail) error {
+func (m *Mailer) flush(ctx context.Context, now time.Time, record, contact string, mail *Mail) error {
 	if err := m.Queue(ctx, contact, mail); err != nil {
 		if errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
 			return err // the mail may be queued
@@ -265,7 +302,7 @@ func (m *Mailer) flush(ctx context.Context, now time.Time, contact string, mail 
 			return errors.Join(err, directErr)
 		}
 	}
-	return commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
+	return commit.ChangeRecord(ctx, m.Commit, record, func(s *state) error {
 		if s.Outbox != nil && s.Outbox.ID == mail.ID {
 			s.Outbox = nil
 		}
@@ -290,19 +327,20 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 	if !isDue || isMailed || !status.isFirst() {
 		return nil
 	}
-	known.setContact(contact)
 	if l := known.Lines[outageKey]; l.isOpen() && l.Begins >= flapAt {
 		return nil
 	}
-	outage := line{Text: outageText, Began: m.stuck.Unix(), Begins: 1}
+	outage := line{Code: majorityLost.Code, Text: outageText, Began: m.stuck.Unix(), Begins: 1}
 	told := map[string]line{outageKey: outage}
 	lines := status.indexLines()
-	for key, text := range lines {
+	for key, l := range lines {
 		if !known.Lines[key].isOpen() {
-			told[key] = line{Text: text, Began: outage.Began, Begins: 1}
+			l.Began = outage.Began
+			l.Begins = 1
+			told[key] = l
 		}
 	}
-	mail := composeMail(now, status.Self, slices.Collect(maps.Values(told)), nil, len(lines)+1)
+	mail := composeMail(now, status.Self, changes{begun: slices.Collect(maps.Values(told))}, len(lines)+1)
 	err := m.SendDirectly(ctx, contact, mail)
 	m.Outage = &Outage{Lines: told, Mailed: true}
 	if err != nil {
@@ -314,20 +352,22 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 }
 
 // recordOutage adds the lines of a past outage to the record, so that the leader mails their end.
-func (m *Mailer) recordOutage(ctx context.Context, contact string, status Status) error {
+func (m *Mailer) recordOutage(ctx context.Context, contact string, status Status, former state) error {
 	if m.Outage == nil {
 		return nil
 	}
 	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
 		s.setContact(contact)
 		// If the others have reported this node, they had a majority without it.
-		missed := s.Lines[makeKey(DescribeSilence(status.Self), status.Up)]
-		if !m.Outage.Mailed && (missed.isOpen() || missed.Ended > m.Outage.Lines[outageKey].Began) {
+		missed := s.Lines[makeKey(condition.NodeDown.Code, status.Self, "")]
+		began := m.Outage.Lines[outageKey].Began
+		formerMailed := slices.ContainsFunc(former.Mailed, func(at int64) bool { return at > began })
+		if !m.Outage.Mailed && (missed.isOpen() || missed.Ended > began || formerMailed) {
 			return nil
 		}
 		for key, l := range m.Outage.Lines {
 			if !s.Lines[key].isOpen() {
-				s.open(key, l.Text, time.Unix(l.Began, 0))
+				s.open(key, l, time.Unix(l.Began, 0))
 			}
 		}
 		return nil

@@ -11,7 +11,10 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -28,6 +31,7 @@ type world struct {
 	cutOff  *Status // what n0 sees in place of status
 	ops     map[cluster.OpID]bool
 	mails   []string
+	body    string // of the last queued mail
 }
 
 func newWorld(t *testing.T) *world {
@@ -49,6 +53,7 @@ func newWorld(t *testing.T) *world {
 			Queue: func(_ context.Context, _ string, m *Mail) error {
 				if !w.ops[m.Op()] && (w.refusal == nil || w.refusal == cluster.ErrUnavailable) {
 					w.ops[m.Op()], w.mails = true, append(w.mails, m.Subject)
+					w.body = m.Body
 				}
 				return w.refusal
 			},
@@ -67,10 +72,32 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) restart() { w.nodes = [2]*Mailer{New(w.configs[0]), New(w.configs[1])} }
 
+// makeCondition turns "node NAME ...", "NAME: ..." or another text into a condition.
+func (w *world) makeCondition(text string) condition.Condition {
+	if words := strings.Fields(text); words[0] == "node" {
+		return condition.NodeDown.New("", "%s", text).WithNode(words[1])
+	}
+	node, _, isOfNode := strings.Cut(text, ": ")
+	switch {
+	case text == "differ":
+		return comparing.New("", "differ")
+	case !isOfNode:
+		return condition.Condition{Code: "of_cluster", Subject: text, Text: text}
+	case slices.Contains(w.status.Uncoded, node):
+		return condition.Condition{Code: "uncoded", Node: node, Text: text}
+	}
+	return condition.Condition{Code: "of_node", Node: node, Text: text}
+}
+
+var comparing = condition.Define(condition.Kind{Code: "comparing", ComparesNodes: true})
+
 // pass lets time pass with the given lines.
 func (w *world) pass(d time.Duration, lines ...string) {
 	w.t.Helper()
-	w.status.Lines = lines
+	w.status.Conditions = nil
+	for _, text := range lines {
+		w.status.Conditions = append(w.status.Conditions, w.makeCondition(text))
+	}
 	for end := w.now.Add(d); w.now.Before(end); w.now = w.now.Add(max(tick, d/100)) {
 		for _, m := range w.nodes {
 			if err := m.step(w.t.Context(), w.now); err != nil && w.refusal == nil && w.offline == nil {
@@ -98,7 +125,7 @@ func TestBeginAndEnd(t *testing.T) {
 	w.pass(time.Minute, "n2: 6 wait", "other")
 	w.refusal, w.leader = nil, 1
 	w.restart()
-	w.pass(time.Minute, "n2: 700 wait", "other")
+	w.pass(time.Minute, "n2: now in other words", "other")
 	w.expect("Problem: n2: 6 wait (and 1 more)")
 	w.status.Down = []string{"n2"}
 	w.pass(time.Hour)
@@ -159,62 +186,123 @@ func TestUnmailedOutage(t *testing.T) {
 	w.expect("Resolved: the cluster has lost its majority")
 }
 
-func TestStuck(t *testing.T) {
+func TestNewStatus(t *testing.T) {
 	for _, x := range []struct {
-		up       int
-		problems []string
-		want     bool
-	}{{3, nil, false}, {2, nil, false}, {1, nil, true}, {3, []string{"0: " + DiskFull}, false}, {2, []string{"0: " + DiskFull}, true}} {
-		r := &adminpb.ClusterStatusResponse{Problems: x.problems, Groups: []*adminpb.GroupStatus{{Group: uint32(cluster.Directory)}}}
-		for i := range 3 {
-			r.Nodes = append(r.Nodes, &adminpb.NodeStatus{Id: fmt.Sprint(i), Name: fmt.Sprint(i), Reachable: i < x.up, Leads: 1})
-			r.Groups[0].Replicas = append(r.Groups[0].Replicas, &adminpb.ReplicaStatus{Node: fmt.Sprint(i), Voter: true})
-		}
-		if NewStatus(r).Stuck != x.want {
-			t.Errorf("%+v", x)
+		hasMajority bool
+		leads       uint32
+		stuck       bool
+	}{{true, 1, false}, {false, 1, true}, {true, 0, true}} {
+		s := NewStatus(&adminpb.ClusterStatusResponse{
+			Nodes:      []*adminpb.NodeStatus{{Name: "old", Reachable: true, Leads: x.leads}, {Reachable: true, Usage: &adminpb.NodeUsage{}}, {}},
+			Groups:     []*adminpb.GroupStatus{{HasMajority: x.hasMajority, Replicas: []*adminpb.ReplicaStatus{{Voter: true}}}},
+			Conditions: []*adminpb.Condition{{Severity: "problem"}, {Severity: "warning"}, {Severity: "note"}},
+		})
+		if s.Stuck != x.stuck || len(s.Conditions) != 2 || !slices.Equal(s.Uncoded, []string{"old"}) {
+			t.Errorf("%+v: %+v", x, s)
 		}
 	}
 }
 
-func TestKeys(t *testing.T) {
-	for _, x := range []struct {
-		a, b string
-		same bool
-	}{
-		{"100 entries wait, the oldest for 59m0s;", "2000 entries wait, the oldest for 1h2m0s;", true},
-		{"differ by 5s (n1 +5s, n2 -0s)", "differ by 1m3.5s (n1 -63s, n2 +0s)", true},
-		{"ends in 2 days, at 2030-01-02T03:04:05Z", "ends in 1 hour, at 2031-01-02T03:04:05Z", true},
-		{`refused by a ("no")`, `refused by a and 2 more ("say \"no\"")`, true},
-		{"wrong: 1 (such as a.example);", "wrong: 2 (such as b.example, c.example);", true},
-		{`n1: refused (such as by a.example: "no (see x)"); set a.example`, `n1: refused (such as by b.example and 1 more: "go"); set b.example`, true},
-		{"fails: read udp 10.0.0.1:4001->10.0.0.2:53: timeout", "fails: read udp 10.0.0.1:5102->10.0.0.2:53: timeout", true},
-		{"fails: read tcp [::1]:4001->[::1]:53: timeout", "fails: read tcp [::1]:5102->[::1]:53: timeout", true},
-		{"milter 10.0.0.1:11 fails", "milter 10.0.0.1:12 fails", false},
-		{"node node2 does not answer", "node node3 does not answer", false},
-		{"node 7 does not answer", "node 8 does not answer", false},
-		{"address 10.0.0.1,", "address 10.0.0.2,", false},
-		{"for 1a.example", "for 2a.example", false},
-	} {
-		if nodes := []string{"7", "8"}; (makeKey(x.a, nodes) == makeKey(x.b, nodes)) != x.same {
-			t.Errorf("%+v", x)
+func TestComparisonNeedsAllNodes(t *testing.T) {
+	w := newWorld(t)
+	w.pass(time.Minute, "differ")
+	w.status.Down = []string{"n2"}
+	w.pass(time.Minute)
+	w.expect("Problem: differ")
+	w.status.Down = nil
+	w.pass(time.Minute)
+	w.expect("Resolved: differ")
+}
+
+func (w *world) expectBody(texts ...string) {
+	w.t.Helper()
+	for _, text := range texts {
+		if !strings.Contains(w.body, text) || strings.Contains(w.body, "RESOLVED") {
+			w.t.Fatalf("want %q and nothing resolved:\n%s", text, w.body)
 		}
 	}
+}
+
+func TestPeerWithoutCodes(t *testing.T) {
+	w := newWorld(t)
+	w.status.Uncoded = []string{"n1"}
+	w.pass(time.Minute, "n1: 5 wait")
+	w.pass(20*time.Second, "n1: 6 wait", "n1: brief")
+	w.pass(time.Minute, "n1: 7 wait")
+	w.expect("Problem: n1: 5 wait")
+	for range 2 {
+		w.pass(time.Minute, "n1: 8 wait", "n1: more")
+		w.pass(time.Minute, "n1: more")
+	}
+	w.expect("Problem")
+	w.expectBody("[uncoded]:\nn1: 8 wait\nn1: more\n")
+
+	w.status.Uncoded = nil
+	w.pass(time.Minute, "n1: more")
+	w.expect("Problem: n1: more")
+	w.expectBody("[of_node]", "REPLACED")
+	w.pass(time.Minute)
+	w.expect("Resolved: n1: more")
+}
+
+// storeFormerRecord stores a record of version 0.1.0 with an open line and a mail that is not queued.
+func (w *world) storeFormerRecord() {
+	const record = `{"contact":"op@example.org","lines":{"8535ef8b4ffcc1fc6ab9999c":{"text":"a 1","began":60,"begins":1}},` +
+		`"outbox":{"id":"id","date":180,"subject":"left","body":"x"},"mailed":[1]}`
+	if err := commit.SetRecord(w.t.Context(), w.configs[0].Commit, "alerts", json.RawMessage(record)); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *world) expectFormerLines(want int) {
+	w.t.Helper()
+	former, err := lookup.ReadRecord[state](w.configs[0].Lookup, "alerts")
+	if err != nil || len(former.Lines) != want {
+		w.t.Fatalf("the former record is %+v, %v", former, err)
+	}
+}
+
+func TestUpgradeWithOpenLine(t *testing.T) {
+	w := newWorld(t)
+	w.storeFormerRecord()
+	w.status.Uncoded = []string{"n2"}
+	for w.leader = range 2 {
+		w.pass(2*forgetAfter, "a 2")
+		w.restart()
+	}
+	w.expect("left", "Problem: a 2")
+	w.expectBody("REPLACED", "a 1")
+	w.expectFormerLines(1) // n2 may lead again
+	w.status.Uncoded = nil
+	w.pass(time.Minute, "a 2")
+	w.expectFormerLines(0)
+	w.pass(time.Minute)
+	w.expect("Resolved: a 2")
+}
+
+func TestUpgradeWithEndedLine(t *testing.T) {
+	w := newWorld(t)
+	w.storeFormerRecord()
+	w.pass(10 * time.Second)
+	w.restart()
+	w.pass(5 * time.Minute)
+	w.expect("left", "Resolved: a 1")
 }
 
 func TestGolden(t *testing.T) {
-	l := line{Text: "a; b", Began: 60, Ended: 120, Begins: 1}
-	m := composeMail(time.Unix(180, 0), "n1", nil, []line{l}, 0)
+	l := line{Text: "a; b", Began: 60, Ended: 120, Begins: 1, Code: "c", Node: "n", Form: "codes", More: 1}
+	m := composeMail(time.Unix(180, 0), "n1", changes{resolved: []line{l}}, 0)
 	m.ID = "id"
 	const message = "From: altmail <postmaster@example.net>\nTo: <op@example.org>\nSubject: [example.net] Resolved: a\nDate: Thu, 01 Jan 1970 00:03:00 +0000\n" +
 		"Message-ID: <id@example.net>\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 7bit\n\n" +
-		"RESOLVED at 1970-01-01 00:02 UTC (began 1970-01-01 00:01 UTC):\na; b\n\nOpen problems and warnings, as n1 sees them: 0. To list them, run: altmail cluster status\n"
+		"RESOLVED at 1970-01-01 00:02 UTC (began 1970-01-01 00:01 UTC) [c]:\na; b\n\nOpen problems and warnings, as n1 sees them: 0. To list them, run: altmail cluster status\n"
 	if got := string(m.Format("example.net", "op@example.org")); got != strings.ReplaceAll(message, "\n", "\r\n") {
 		t.Error(got)
 	}
 	m.Body = "x"
-	got, err := json.Marshal([]any{state{"c", map[string]line{makeKey("a 1", nil): l}, m, []int64{1}}, Outage{Mailed: true}})
-	const want = `[{"contact":"c","lines":{"8535ef8b4ffcc1fc6ab9999c":{"text":"a; b","began":60,"ended":120,"begins":1}},` +
-		`"outbox":{"id":"id","date":180,"subject":"Resolved: a","body":"x"},"mailed":[1]},{"lines":null,"mailed":true}]`
+	got, err := json.Marshal([]any{state{"c", map[string]line{makeKey("c", "n", "s"): l}, m, []int64{1}, map[string]int64{"k": 2}}, Outage{Mailed: true}})
+	const want = `[{"contact":"c","lines":{"2b930d781f2b93e8af1d01c4":{"text":"a; b","began":60,"ended":120,"begins":1,"code":"c","node":"n","form":"codes","more":1}},` +
+		`"outbox":{"id":"id","date":180,"subject":"Resolved: a","body":"x"},"mailed":[1],"inherited":{"k":2}},{"lines":null,"mailed":true}]`
 	if err != nil || string(got) != want {
 		t.Errorf("%s, %v", got, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/notice"
 )
 
@@ -55,22 +56,35 @@ func formatTime(at int64) string { return time.Unix(at, 0).UTC().Format("2006-01
 // rank orders lines so that the subject names the cause, and not its consequences.
 func rank(l line) int {
 	switch {
-	case l.Text == outageText:
+	case l.Code == majorityLost.Code:
 		return 0
-	case strings.HasPrefix(l.Text, "node "):
+	case l.Code == condition.NodeDown.Code:
 		return 1
+	case l.Node != "":
+		return 2
 	}
-	return 2
+	return 3
+}
+
+// changes are the lines that one mail reports. A replaced line has ended, but may go on under another key.
+type changes struct{ begun, resolved, replaced []line }
+
+// formatCode returns what follows the time in the heading of a line.
+func (l line) formatCode() string {
+	if l.Code == "" {
+		return ""
+	}
+	return " [" + string(l.Code) + "]"
 }
 
 // composeMail reports lines that have begun and ended; there must be at least one.
-func composeMail(now time.Time, node string, begun, ended []line, remaining int) *Mail {
+func composeMail(now time.Time, node string, c changes, remaining int) *Mail {
 	var b strings.Builder
-	for _, lines := range [][]line{begun, ended} {
+	for _, lines := range [][]line{c.begun, c.resolved, c.replaced} {
 		slices.SortFunc(lines, func(a, b line) int { return cmp.Or(rank(a)-rank(b), strings.Compare(a.Text, b.Text)) })
 	}
-	for _, l := range begun {
-		fmt.Fprintf(&b, "PROBLEM since %s:\n%s\n", formatTime(l.Began), l.Text)
+	for _, l := range c.begun {
+		fmt.Fprintf(&b, "PROBLEM since %s%s:\n%s\n", formatTime(l.Began), l.formatCode(), l.Text)
 		if l.Begins >= flapAt {
 			fmt.Fprintf(&b,
 				"This comes and goes. The next mail about it follows when it has been gone for %.0f hours.\n",
@@ -78,16 +92,26 @@ func composeMail(now time.Time, node string, begun, ended []line, remaining int)
 		}
 		b.WriteString("\n")
 	}
-	for _, l := range ended {
-		fmt.Fprintf(&b, "RESOLVED at %s (began %s):\n%s\n\n", formatTime(l.Ended), formatTime(l.Began), l.Text)
+	for _, l := range c.resolved {
+		fmt.Fprintf(&b, "RESOLVED at %s (began %s)%s:\n%s\n\n",
+			formatTime(l.Ended), formatTime(l.Began), l.formatCode(), l.Text)
+	}
+	for _, l := range c.replaced {
+		fmt.Fprintf(&b, "REPLACED after a change of version (began %s)%s:\n%s\n", formatTime(l.Began), l.formatCode(), l.Text)
+		b.WriteString("If this still applies, it has an alert of its own, in this mail or another.\n\n")
 	}
 	fmt.Fprintf(&b,
 		"Open problems and warnings, as %s sees them: %d. To list them, run: altmail cluster status\n", node, remaining)
-	all, subject := begun, "Problem: "
-	if len(begun) == 0 {
-		all, subject = ended, "Resolved: "
+	all, subject := c.begun, "Problem: "
+	if len(all) == 0 {
+		all, subject = c.resolved, "Resolved: "
 	}
-	first, _, _ := strings.Cut(all[0].Text, "; ")
+	if len(all) == 0 {
+		all, subject = c.replaced, "Replaced: "
+	}
+	// The subject has room for the first clause only.
+	first, _, _ := strings.Cut(all[0].Text, "\n")
+	first, _, _ = strings.Cut(first, "; ")
 	first, _, _ = strings.Cut(first, ", so ")
 	subject += fmt.Sprintf("%.70s", first)
 	if len(all) > 1 {

@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 )
@@ -307,14 +308,15 @@ func (t *Throttle) recordRefusal(c client) {
 }
 
 // ListWarnings returns the lines of cluster status about refused logins.
-func (t *Throttle) ListWarnings() []string {
+func (t *Throttle) ListWarnings() []condition.Condition {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.now() >= t.warnUntil {
 		return nil
 	}
-	return []string{fmt.Sprintf("a network or a customer's address (such as %s) has reached its limit of failed logins, "+
-		"and is refused for up to 15 minutes; look for reason=wrong-password in the log", t.warnOf)}
+	return []condition.Condition{loginsThrottled.New("",
+		"a network or a customer's address (such as %s) has reached its limit of failed logins, "+
+			"and is refused for up to 15 minutes; look for reason=wrong-password in the log (journalctl -u altmail)", t.warnOf)}
 }
 
 func (t *Throttle) now() seconds { return seconds(time.Since(t.start) / time.Second) }

@@ -179,7 +179,7 @@ func TestStrangerAtOfficeSparesKnownUsers(t *testing.T) {
 			}
 		}
 		prompt(t, th, office, "anna", Known)
-		if w := th.ListWarnings(); len(w) != 1 || !strings.Contains(w[0], office) {
+		if w := th.ListWarnings(); len(w) != 1 || !strings.Contains(w[0].Text, office) {
 			t.Errorf("a refused customer causes the warnings %q", w)
 		}
 	})

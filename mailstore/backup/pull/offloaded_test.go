@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/pull"
 	"altmail.se/altmail/mailstore/backup/repo"
@@ -104,7 +105,7 @@ func TestUnavailableBodiesAreNotGone(t *testing.T) {
 			if v, err := first.Repo.Verify(t.Context(), false, func(int64, int64) {}); err != nil || v.Incomplete[first.Snap.Name] != lacking {
 				t.Errorf("verify: %+v, %v", v, err)
 			}
-			if warnings := strings.Join(k.Offload.ListWarnings(), "\n"); strings.Contains(warnings, "bucket repair") == (name == "down") {
+			if warnings := strings.Join(condition.ListTexts(k.Offload.ListWarnings()), "\n"); strings.Contains(warnings, "bucket repair") == (name == "down") {
 				t.Errorf("warnings: %q", warnings)
 			}
 

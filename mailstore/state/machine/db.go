@@ -381,3 +381,9 @@ func (db *DB) Drop(g cluster.GroupID) error {
 	}
 	return nil
 }
+
+// EstimateSize returns about how many bytes a group's rows take in the database's tables.
+func (db *DB) EstimateSize(g cluster.GroupID) (uint64, error) {
+	prefix := groupPrefix(g)
+	return Pebble(db).EstimateDiskUsage(prefix, Upper(prefix))
+}

@@ -11,6 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -158,7 +159,7 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 	}
 	out := m.awaitNodes(ctx, stored, q.keys)
 	if contact != "" {
-		out.Notes = m.ListContactNotes(ctx, contact)
+		out.Notes = condition.ListTexts(m.ListContactNotes(ctx, contact))
 	}
 	nodes, err := m.Members()
 	if err != nil {

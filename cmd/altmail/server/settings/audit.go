@@ -2,8 +2,8 @@ package settings
 
 import (
 	"context"
-	"fmt"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -49,14 +49,16 @@ func (m *Manager) commitAuditDays(ctx context.Context) error {
 }
 
 // listAuditWarnings returns a line of cluster status if a change of audit.keep was interrupted.
-func (m *Manager) listAuditWarnings() []string {
+func (m *Manager) listAuditWarnings() []condition.Condition {
 	wanted, inEffect, err := m.readAuditDays()
 	if err != nil {
-		return []string{fmt.Sprintf("it cannot read audit.keep (%v); run there: altmail check", err)}
+		return []condition.Condition{condition.Unreadable.New("audit.keep",
+			"it cannot read audit.keep (%v); run there: altmail check", err)}
 	}
 	if wanted == inEffect {
 		return nil
 	}
-	return []string{fmt.Sprintf("it still keeps audit records for %d days; run altmail config set audit.keep %dd",
+	return []condition.Condition{auditKeepPending.New("",
+		"it still keeps audit records for %d days; run altmail config set audit.keep %dd",
 		inEffect, wanted)}
 }

@@ -6,7 +6,6 @@ package settings
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/mailstore/audit"
@@ -35,7 +35,7 @@ type state struct {
 	file, merged *config.Config
 	record       record
 	overrides    map[string]string // see member.Settings
-	warnings     []string
+	warnings     []condition.Condition
 }
 
 // Manager holds the configuration in effect. Set its exported fields, then call Load and Run.
@@ -49,16 +49,17 @@ type Manager struct {
 	// IsUnknown reports whether an address is in a domain of the cluster and does not exist.
 	IsUnknown func(ctx context.Context, address string) bool
 	// ListContactNotes returns the reasons why an address would miss alerts.
-	ListContactNotes func(ctx context.Context, address string) []string
+	ListContactNotes func(ctx context.Context, address string) []condition.Condition
 	Log              *slog.Logger
 
-	loaded   bool // Load was called
-	appliers []func(*config.Config) error
-	wake     chan struct{}
-	syncs    chan chan<- error // each gets the result of an update
-	merged   atomic.Pointer[config.Config]
-	applied  atomic.Pointer[state] // follows merged when the appliers have returned
-	badFile  atomic.Bool           // the last reload failed
+	loaded    bool // Load was called
+	appliers  []func(*config.Config) error
+	wake      chan struct{}
+	syncs     chan chan<- error // each gets the result of an update
+	merged    atomic.Pointer[config.Config]
+	applied   atomic.Pointer[state] // follows merged when the appliers have returned
+	badFile   atomic.Bool           // the last reload failed
+	badRecord atomic.Bool           // the last read of the cluster's settings failed
 }
 
 // New returns a Manager whose configuration is the file alone.
@@ -92,8 +93,8 @@ func (m *Manager) applyCurrent(apply func(*config.Config) error) {
 	}
 }
 
-func describeFailure(err error) string {
-	return fmt.Sprintf("a setting does not work here: %v; correct that, then run systemctl reload altmail", err)
+func describeFailure(err error) condition.Condition {
+	return settingFailed.New("", "a setting does not work here: %v; correct that, then run systemctl reload altmail", err)
 }
 
 // Load applies the cluster's settings as this node knows them. If it cannot read them, it applies
@@ -114,6 +115,7 @@ func (m *Manager) Load() error {
 func (m *Manager) update(file *config.Config, force bool) error {
 	old := m.applied.Load()
 	rec, err := lookup.ReadRecord[record](m.Lookup, recordName)
+	m.badRecord.Store(err != nil)
 	if err != nil {
 		return err
 	}
@@ -130,7 +132,7 @@ func (m *Manager) update(file *config.Config, force bool) error {
 		}
 	}
 	for _, w := range next.warnings {
-		m.Log.Warn(w)
+		m.Log.Warn(w.Text)
 	}
 	m.applied.Store(next)
 	return nil
@@ -141,7 +143,8 @@ func merge(file *config.Config, rec record) *state {
 	merged, refused := file.Merge(rec.Values)
 	next := &state{file: file, merged: merged, record: rec, overrides: map[string]string{}}
 	for _, key := range slices.Sorted(maps.Keys(refused)) {
-		next.warnings = append(next.warnings, fmt.Sprintf("it ignores the cluster's %s (%v); correct its file, or run altmail config unset %[1]s", key, refused[key]))
+		next.warnings = append(next.warnings, settingIgnored.New(key,
+			"it ignores the cluster's %s (%v); correct its file, or run altmail config unset %[1]s", key, refused[key]))
 	}
 	for _, s := range config.ListSettings() {
 		if s.Shared && merged.Origin(s) == config.FromFile && !slices.Contains(file.IntendedOverrides, s.Key) {
@@ -227,21 +230,26 @@ func (m *Manager) reloadFile(file *config.Config) (next *config.Config, ok bool)
 // Report returns this node's part of member.NodeReport.
 func (m *Manager) Report() member.Settings {
 	s := m.applied.Load()
-	return member.Settings{Version: s.record.Version, Overrides: s.overrides, Warnings: s.warnings}
+	return member.Settings{Version: s.record.Version, Overrides: s.overrides, Warnings: condition.ListTexts(s.warnings)}
 }
 
 // ListWarnings returns the lines of cluster status about settings that this node cannot apply.
-func (m *Manager) ListWarnings() []string {
+func (m *Manager) ListWarnings() []condition.Condition {
 	lines := slices.Concat(m.applied.Load().warnings, m.listAuditWarnings())
+	if m.badRecord.Load() {
+		lines = append(lines, condition.Unreadable.New("settings",
+			"it cannot read the cluster's settings, and keeps the old ones; run there: altmail check"))
+	}
 	if m.badFile.Load() { // the reason may quote a secret from the file
-		return append(lines, "it could not reload its file, and may not start again; run there: altmail config check && systemctl reload altmail")
+		return append(lines, fileInvalid.New("",
+			"it could not reload its file, and may not start again; run there: altmail config check && systemctl reload altmail"))
 	}
 	return lines
 }
 
 // Compare returns a line of cluster status for each setting on which the nodes disagree with
 // each other, or with the value that was set for the cluster.
-func (m *Manager) Compare(reports map[cluster.NodeID]member.NodeReport) (out []string) {
+func (m *Manager) Compare(reports map[cluster.NodeID]member.NodeReport) (out []condition.Condition) {
 	set := m.applied.Load().record.Values
 	defaults := config.Default()
 	for _, s := range config.ListSettings() {
@@ -267,8 +275,9 @@ func (m *Manager) Compare(reports map[cluster.NodeID]member.NodeReport) (out []s
 		// Files that agree with each other may deviate from a mere default.
 		if len(deviating) > 0 && (isSet || len(inEffect) > 1) {
 			slices.Sort(deviating)
-			out = append(out, fmt.Sprintf("%s is %s in the cluster, but %s in its file; remove that line or list the key in intended_overrides, "+
-				"then run systemctl reload altmail there", s.Key, describeValue(s, want), strings.Join(deviating, " and ")))
+			out = append(out, settingDiffers.New(s.Key,
+				"%s is %s in the cluster, but %s in its file; remove that line or list the key in intended_overrides, "+
+					"then run systemctl reload altmail there", s.Key, describeValue(s, want), strings.Join(deviating, " and ")))
 		}
 	}
 	return out

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
@@ -98,7 +99,7 @@ func TestCompare(t *testing.T) {
 			reports[cluster.NodeID{byte(i)}] = r
 		}
 		got := m.Compare(reports)
-		if (c.want == "") != (len(got) == 0) || slices.ContainsFunc(got, func(w string) bool { return !strings.Contains(w, c.want) }) {
+		if (c.want == "") != (len(got) == 0) || slices.ContainsFunc(got, func(w condition.Condition) bool { return !strings.Contains(w.Text, c.want) }) {
 			t.Errorf("%s: %q", c.name, got)
 		}
 	}
@@ -108,7 +109,7 @@ func TestCompare(t *testing.T) {
 func TestLogHasNoAddress(t *testing.T) {
 	m := newManager(t, storetest.New(t))
 	m.IsUnknown = func(context.Context, string) bool { return false }
-	m.ListContactNotes = func(context.Context, string) []string { return nil }
+	m.ListContactNotes = func(context.Context, string) []condition.Condition { return nil }
 	var log strings.Builder
 	m.Log = slog.New(slog.NewTextHandler(&log, nil))
 	values := map[string]string{
@@ -142,7 +143,7 @@ func TestInterruptedChangeOfAuditKeep(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if warnings := m.ListWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0], "set audit.keep 900d") {
+	if warnings := m.ListWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0].Text, "set audit.keep 900d") {
 		t.Errorf("the warnings are %q", warnings)
 	}
 	if _, err := m.Change(t.Context(), values, nil); err != nil {

@@ -9,7 +9,6 @@ package skipped
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -18,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cmd/altmail/server/settings"
 	"altmail.se/altmail/mailstore/audit"
@@ -174,20 +174,22 @@ func (b *Brake) removeNotes(context.Context) error {
 }
 
 // ListNodeWarnings returns a line for cluster status while this node has notes.
-func (b *Brake) ListNodeWarnings() []string {
+func (b *Brake) ListNodeWarnings() []condition.Condition {
 	if !b.HasNotes() {
 		return nil
 	}
-	return []string{fmt.Sprintf("it defers commands like a skipped log entry (%s) and could not record that in the cluster; "+
-		"when all nodes run a corrected version, run truncate -s 0 %s/* and systemctl restart altmail", strings.Join(b.listDeferred(), ", "), b.dir)}
+	return []condition.Condition{skipUnrecorded.New("",
+		"it defers commands like a skipped log entry (%s) and could not record that in the cluster; "+
+			"when all nodes run a corrected version, run truncate -s 0 %s/* and systemctl restart altmail", strings.Join(b.listDeferred(), ", "), b.dir)}
 }
 
 // ListWarnings returns a line for cluster status while the setting defers commands.
-func (b *Brake) ListWarnings() []string {
+func (b *Brake) ListWarnings() []condition.Condition {
 	kinds := b.settings.Current().Store.DeferredCommands
 	if len(kinds) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("commands like a skipped log entry are deferred (%s); when all nodes run a corrected version, run altmail config unset %s",
+	return []condition.Condition{commandsDeferred.New("",
+		"commands like a skipped log entry are deferred (%s); when all nodes run a corrected version, run altmail config unset %s",
 		strings.Join(kinds, ", "), Setting)}
 }

@@ -2,12 +2,12 @@ package states
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -39,14 +39,16 @@ func NewGrowthAdvice(s *Set, now func() time.Time) *GrowthAdvice {
 }
 
 // ListWarnings returns the line of cluster status, if one is due.
-func (a *GrowthAdvice) ListWarnings() []string {
+func (a *GrowthAdvice) ListWarnings() []condition.Condition {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err := a.countGroups(); err != nil {
-		return []string{fmt.Sprintf("could not count the messages of the groups: %v; run altmail check", err)}
+		return []condition.Condition{condition.Unreadable.New("groups",
+			"could not count the messages of the groups: %v; run altmail check", err)}
 	}
 	if a.full && len(a.groups) < member.MaxMailGroups {
-		return []string{fmt.Sprintf("every mail group has reached %d million messages; give new accounts a new group: altmail cluster add-group", fullGroup/1_000_000)}
+		return []condition.Condition{groupsFull.New("",
+			"every mail group has reached %d million messages; give new accounts a new group: altmail cluster add-group", fullGroup/1_000_000)}
 	}
 	return nil
 }

@@ -2,10 +2,10 @@ package upkeep
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore/body"
 )
 
@@ -35,7 +35,7 @@ type limits struct {
 	begun    map[string]time.Time     // of running tasks, by fact
 	took     map[string]time.Duration // by their last complete run
 	lowRAM   bool
-	warnings []string
+	warnings []condition.Condition
 
 	bodies, search heldWarning
 }
@@ -82,37 +82,36 @@ func (l *limits) measureTask(fact string) time.Duration {
 	return l.took[fact]
 }
 
-// updateWarnings warns of each limit of which three quarters are used. The lines have no
-// changing figures, because every new line is mailed.
+// updateWarnings warns of each limit of which three quarters are used.
 func (l *limits) updateWarnings(u usage) {
 	const remedy = "; use a faster disk, or raise store.erase_within (altmail config set)"
-	var out []string
+	var out []condition.Condition
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	// Reclaim begins at half of erase_within and plans for another quarter.
 	bodiesLate := u.isSlow(u.bodies-u.within/2, u.within/2)
 	if l.bodies.holdWarning(u, bodiesLate) {
-		out = append(out, "it may not erase deleted messages in time (altmail check --erased). "+
-			"If its log has no reclaim error, its disk is too slow"+remedy)
+		out = append(out, bodyErasureSlow.New("", "it may not erase deleted messages in time (altmail check --erased). "+
+			"If its log has no reclaim error, its disk is too slow"+remedy))
 	}
 
 	// A rewrite must end before the next is due. The search index has two such periods.
 	filesLate := u.isSlow(u.files, u.within/fileParts)
 	searchLate := u.isSlow(u.search, 2*u.within/fileParts)
 	if l.search.holdWarning(u, searchLate) || filesLate {
-		out = append(out,
-			"it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
+		out = append(out, stateErasureSlow.New("",
+			"it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy))
 	}
 
 	if u.isSlow(u.scrub, body.ScrubEvery) {
-		out = append(out, "it needs most of a week, or more, for the weekly check of its disk; "+
-			"use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)")
+		out = append(out, scrubSlow.New("", "it needs most of a week, or more, for the weekly check of its disk; "+
+			"use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)"))
 	}
 
 	l.lowRAM = u.lacksMemory(l.lowRAM)
 	if l.lowRAM {
-		out = append(out, fmt.Sprintf("its table of messages and store.cache need most of its %d MiB of memory; "+
+		out = append(out, memoryLow.New("", "its table of messages and store.cache need most of its %d MiB of memory; "+
 			"add memory, lower store.cache in its file, or move old mail to a bucket (altmail bucket attach, "+
 			"docs/capacity.md)", u.ram>>20))
 	}
@@ -161,7 +160,7 @@ func (r *Runner) watchLimits(ctx context.Context) {
 }
 
 // ListWarnings returns the lines of cluster status about limits that this node is close to.
-func (r *Runner) ListWarnings() []string {
+func (r *Runner) ListWarnings() []condition.Condition {
 	r.limits.mu.Lock()
 	defer r.limits.mu.Unlock()
 	return r.limits.warnings

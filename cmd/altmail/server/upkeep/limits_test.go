@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"altmail.se/altmail/cluster/condition"
 )
 
 func TestLimitWarnings(t *testing.T) {
@@ -34,7 +36,7 @@ func TestLimitWarnings(t *testing.T) {
 		u := usage{within: 8 * day, uptime: time.Duration(i+1) * 30 * day, bodies: 6 * day, search: 2 * day, files: day, scrub: 4 * day, cache: 128 << 20, ram: 1 << 30}
 		step.change(&u)
 		r.limits.updateWarnings(u)
-		if got := r.ListWarnings(); len(got) != min(1, len(step.want)) || !strings.Contains(strings.Join(got, ""), step.want) {
+		if got := r.ListWarnings(); len(got) != min(1, len(step.want)) || !strings.Contains(strings.Join(condition.ListTexts(got), ""), step.want) {
 			t.Errorf("step %d: got %q, want %q", i, got, step.want)
 		}
 	}

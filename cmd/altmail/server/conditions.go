@@ -1,0 +1,142 @@
+package server
+
+import "altmail.se/altmail/cluster/condition"
+
+// The conditions of cluster status that this package detects.
+var (
+	diskFailing = condition.Define(condition.Kind{
+		Code:     "disk_failing",
+		Severity: condition.Problem,
+		Meaning:  "A node's disk fails reads, so it reads mail from other nodes.",
+		Remedy:   "Check the disk with `dmesg` and `altmail check`, and replace it.",
+	})
+	diskLow = condition.Define(condition.Kind{
+		Code:        "disk_low",
+		Severity:    condition.Problem,
+		Meaning:     "Disk space is low, so the largest accounts get no new mail.",
+		Remedy:      "Use a larger disk, delete mail, or run `altmail bucket attach`.",
+		Restriction: "the largest accounts get no new mail",
+	})
+	intakeMemoryShort = condition.Define(condition.Kind{
+		Code:     "intake_memory_short",
+		Severity: condition.Problem,
+		Meaning:  "A node defers some incoming messages for lack of memory.",
+		Remedy:   "Block the senders, or raise `limits.memory_in_flight` and run `systemctl restart altmail`.",
+	})
+	keyringMissing = condition.Define(condition.Kind{
+		Code:     "keyring_missing",
+		Severity: condition.Warning,
+		Meaning:  "A node's keyring file is gone, so it will not start again.",
+		Remedy:   "Put the file back, or pull a backup and replace the node with `altmail cluster leave`.",
+	})
+	certificateExpired = condition.Define(condition.Kind{
+		Code:        "certificate_file_expired",
+		Severity:    condition.Problem,
+		Meaning:     "A node's certificate for mail clients has expired.",
+		Remedy:      "Renew `tls.cert_file`, then run `systemctl reload altmail`.",
+		Restriction: "the certificate has expired",
+	})
+	certificateBroken = condition.Define(condition.Kind{
+		Code:     "certificate_file_broken",
+		Severity: condition.Problem,
+		Meaning:  "A node cannot load its certificate files, so it will not start again.",
+		Remedy:   "Repair the files until `altmail config check` passes.",
+	})
+	certificateRefused = condition.Define(condition.Kind{
+		Code:     "certificate_file_refused",
+		Severity: condition.Warning,
+		Meaning:  "A node keeps its previous certificate, because the new one is worse.",
+		Remedy:   "Replace `tls.cert_file`, and run `altmail config check`.",
+	})
+	certificateUnmanaged = condition.Define(condition.Kind{
+		Code:     "certificate_unmanaged",
+		Severity: condition.Warning,
+		Meaning:  "A node has only a self-signed certificate, or one that nobody renews.",
+		Remedy:   "Set `tls.cert_file`, or run `altmail config set acme.directory URL`.",
+	})
+	filterFailing = condition.Define(condition.Kind{
+		Code:     "junk_filter_failing",
+		Severity: condition.Problem,
+		Subject:  "the filter",
+		Meaning:  "rspamd or a milter does not answer, so incoming mail is accepted without its verdict.",
+		Remedy:   "Start it, or change `junk.rspamd` or `junk.milters` with `altmail config set`.",
+	})
+	filterDeferring = condition.Define(condition.Kind{
+		Code:        "junk_filter_defers_mail",
+		Severity:    condition.Problem,
+		Subject:     "the filter",
+		Meaning:     "rspamd or a milter does not answer, and `junk.on_failure` defers incoming mail.",
+		Remedy:      filterFailing.Remedy,
+		Restriction: "incoming mail is deferred until a filter answers",
+	})
+	blocklistFailing = condition.Define(condition.Kind{
+		Code:     "junk_blocklist_failing",
+		Severity: condition.Problem,
+		Subject:  "the blocklist",
+		Meaning:  "A blocklist gives no usable answers.",
+		Remedy:   "Use a resolver of your own, or change `junk.blocklists` with `altmail config set`.",
+	})
+	trainingFailing = condition.Define(condition.Kind{
+		Code:     "junk_training_failing",
+		Severity: condition.Problem,
+		Meaning:  "A node cannot train rspamd.",
+		Remedy:   "`journalctl -u altmail` gives the reason.",
+	})
+	sendingBlocked = condition.Define(condition.Kind{
+		Code:        "sending_blocked",
+		Severity:    condition.Problem,
+		Meaning:     "A node cannot send, and leaves outgoing mail to the other nodes.",
+		Remedy:      "Run `altmail config check` there.",
+		Restriction: "no node can send to other servers",
+	})
+	senderBlocklisted = condition.Define(condition.Kind{
+		Code:     "sender_blocklisted",
+		Severity: condition.Problem,
+		Meaning:  "Other servers refuse a node's address as blocklisted.",
+		Remedy:   "Ask for delisting. Until then, run `altmail route set DOMAIN --via NODE`.",
+	})
+	queueHeld = condition.Define(condition.Kind{
+		Code:     "queue_held",
+		Severity: condition.Problem,
+		Subject:  "the reason",
+		Meaning:  "Outgoing mail is held for your review.",
+		Remedy:   "Run `altmail queue list`, then release or delete the entries.",
+	})
+	smarthostFailing = condition.Define(condition.Kind{
+		Code:     "smarthost_failing",
+		Severity: condition.Problem,
+		Meaning:  "Mail has waited for the smarthost for more than four minutes.",
+		Remedy:   "`altmail queue list` shows the replies.",
+	})
+	queueLong = condition.Define(condition.Kind{
+		Code:     "queue_long",
+		Severity: condition.Problem,
+		Meaning:  "At least 100 entries wait in the outbound queue, one for more than an hour.",
+		Remedy:   "`altmail queue list` shows the replies.",
+	})
+	backupOverdue = condition.Define(condition.Kind{
+		Code:     "backup_overdue",
+		Severity: condition.Warning,
+		Meaning:  "No backup has been pulled within `provider.backup_within`.",
+		Remedy:   "Run `systemctl start altmail-backup` on the backup host.",
+	})
+	loginsClosed = condition.Define(condition.Kind{
+		Code:        "logins_closed",
+		Severity:    condition.Warning,
+		Meaning:     "Nobody can log in since a restore or a recovery.",
+		Remedy:      "Repeat the changes that it has undone, such as new passwords, then run `altmail cluster open`.",
+		Restriction: "logins are closed",
+	})
+	contactUnresolved = condition.Define(condition.Kind{
+		Code:     "contact_unresolved",
+		Severity: condition.Note,
+		Meaning:  "The account behind `provider.contact` cannot be found, so it may get no alerts.",
+		Remedy:   "Run `altmail config set provider.contact ADDRESS`.",
+	})
+	contactLocal = condition.Define(condition.Kind{
+		Code:     "contact_local",
+		Severity: condition.Note,
+		Meaning:  "`provider.contact` is on this cluster, so it hears of a lost majority only afterwards.",
+		Remedy:   "Choose an address at another provider, or use `altmail address forward`.",
+	})
+)

@@ -1,0 +1,177 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// waitAdvice ends the problems that normally pass.
+const waitAdvice = "; if that lasts, read the node's log: journalctl -u altmail"
+
+// farBehind is a lag, in entries, that load alone does not cause.
+const farBehind = 5000
+
+// listConditions returns the conditions of the nodes and groups. What several groups have in common
+// is one condition.
+func (v *clusterView) listConditions() (out []condition.Condition) {
+	self := v.reports[v.self].Name
+	if v.isEmpty {
+		out = append(out, nodeUnreached.New("", "this node has received no data yet; "+
+			"if that lasts, check that the others can reach its cluster.advertise (altmail config check)").WithNode(self))
+	}
+	if v.isStarting {
+		out = append(out, groupsStarting.New("", "not all groups run here yet"+waitAdvice).WithNode(self))
+	}
+	for _, n := range v.nodes {
+		report := v.reports[n.ID]
+		own := slices.Concat(listAlarms(n.Name, report), listReported(n.Name, report), v.checkNode(n), v.checkReplicas(n))
+		for _, c := range own {
+			out = append(out, c.WithNode(n.Name))
+		}
+	}
+	return slices.Concat(out, v.checkGroups(), member.OneWayProblems(v.reports), member.ClockProblems(v.reports))
+}
+
+// listReported returns the conditions that a node reports outside its groups.
+func listReported(name string, report member.NodeReport) (out []condition.Condition) {
+	for _, c := range report.Conditions {
+		c.Text = name + ": " + c.Text
+		out = append(out, c)
+	}
+	if len(out) > 0 {
+		return out
+	}
+	// Version 0.1.0 sends only texts.
+	for _, text := range report.Degraded {
+		out = append(out, uncodedProblem.New("", "%s: %s", name, text))
+	}
+	for _, text := range report.Warnings {
+		out = append(out, uncodedWarning.New("", "%s: %s", name, text))
+	}
+	return out
+}
+
+// listAlarms returns the problems that a node reports of its replicas.
+func listAlarms(name string, report member.NodeReport) (out []condition.Condition) {
+	groups := map[condition.Condition][]uint32{}
+	for _, g := range report.Groups {
+		if g.Alarm == "" {
+			continue
+		}
+		c := condition.Condition{Code: cmp.Or(g.AlarmCode, uncodedProblem.Code), Severity: condition.Problem, Text: g.Alarm}
+		if groups[c] == nil {
+			out = append(out, c)
+		}
+		groups[c] = append(groups[c], uint32(g.Group))
+	}
+	for i, c := range out {
+		out[i].Text = fmt.Sprintf("%s, %s: %s", name, nameGroups(groups[c]), c.Text)
+	}
+	return out
+}
+
+// checkNode returns the problems of a node that does not answer or lacks mail.
+func (v *clusterView) checkNode(n member.Node) (out []condition.Condition) {
+	if report, up := v.reports[n.ID]; up {
+		if !v.holdsAllMail(report) {
+			out = append(out, nodeFilling.New("", "node %s does not hold all mail yet"+waitAdvice, n.Name))
+		}
+		return out
+	}
+	out = append(out, condition.NodeDown.New("", "node %s does not answer; run there: systemctl status altmail. "+
+		"To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict %[1]s", n.Name))
+	hasData := slices.ContainsFunc(v.running, func(g *adminpb.GroupStatus) bool { return findReplica(g, n.ID) != nil })
+	if len(v.groups) > 0 && !n.Leaving && !hasData {
+		out = append(out, nodeEmpty.New("", "%s has joined but holds no data: "+
+			"start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
+	}
+	return out
+}
+
+// checkReplicas returns the reasons why groups cannot rely on a node. Stopping another node could then
+// lose the majority.
+func (v *clusterView) checkReplicas(n member.Node) (out []condition.Condition) {
+	_, up := v.reports[n.ID]
+	var missing, notVoting, behind []uint32
+	var lag uint64
+	for _, g := range v.running {
+		p := findReplica(g, n.ID)
+		switch {
+		case p == nil:
+			if up && !n.Leaving {
+				missing = append(missing, g.Group)
+			}
+		case !p.Voter && countVoters(g) < member.MaxVoters:
+			notVoting = append(notVoting, g.Group)
+		case p.Reachable && p.Lag > farBehind:
+			behind = append(behind, g.Group)
+			lag = max(lag, p.Lag)
+		}
+	}
+	add := func(kind condition.Kind, groups []uint32, what string) {
+		if len(groups) > 0 {
+			out = append(out, kind.New("", "%s: node %s %s"+waitAdvice, nameGroups(groups), n.Name, what))
+		}
+	}
+	add(replicaMissing, missing, "holds no replica yet")
+	add(replicaNotVoting, notVoting, "is not a voter yet")
+	add(replicaBehind, behind, fmt.Sprintf("is %d entries behind", lag))
+	return out
+}
+
+// checkGroups returns the conditions of groups that concern no single node.
+func (v *clusterView) checkGroups() (out []condition.Condition) {
+	level := member.CommonLevel(v.nodes, v.reports)
+	var leaderless, belowLevel []uint32
+	for _, g := range v.running {
+		if g.Leader == "" {
+			leaderless = append(leaderless, g.Group)
+		}
+		if g.Level < level {
+			belowLevel = append(belowLevel, g.Group)
+		}
+	}
+	if len(leaderless) > 0 {
+		out = append(out, leaderMissing.New("",
+			"%s no leader; start the other nodes (systemctl start altmail)", sayGroupsHave(leaderless)))
+	}
+	if len(belowLevel) > 0 {
+		out = append(out, levelPending.New("", "%s not reached feature level %d yet"+waitAdvice, sayGroupsHave(belowLevel), level))
+	}
+	for _, g := range v.forming {
+		out = append(out, groupForming.New(g.String(), "group %s is being added and takes no accounts yet; "+
+			"if that lasts, finish it: altmail cluster add-group %[1]s", g))
+	}
+	return out
+}
+
+// nameGroups returns "group 1", "groups 1, 3" or "groups 0 to 8". There must be a group.
+func nameGroups(groups []uint32) string {
+	first := slices.Min(groups)
+	last := slices.Max(groups)
+	if len(groups) == 1 {
+		return fmt.Sprint("group ", first)
+	}
+	if len(groups) > 2 && int(last-first) == len(groups)-1 {
+		return fmt.Sprintf("groups %d to %d", first, last)
+	}
+	var numbers []string
+	for _, g := range groups {
+		numbers = append(numbers, fmt.Sprint(g))
+	}
+	return "groups " + strings.Join(numbers, ", ")
+}
+
+// sayGroupsHave returns "group 1 has" or "groups 1, 3 have".
+func sayGroupsHave(groups []uint32) string {
+	if len(groups) == 1 {
+		return nameGroups(groups) + " has"
+	}
+	return nameGroups(groups) + " have"
+}

@@ -1,0 +1,93 @@
+package admin
+
+import "altmail.se/altmail/cluster/condition"
+
+// The conditions of cluster status that this package detects.
+var (
+	nodeUnreached = condition.Define(condition.Kind{
+		Code:     "node_unreached",
+		Severity: condition.Problem,
+		Meaning:  "The node that was asked has received no data yet.",
+		Remedy:   "Check with `altmail config check` that the others can reach its `cluster.advertise`.",
+	})
+	groupsStarting = condition.Define(condition.Kind{
+		Code:     "groups_starting",
+		Severity: condition.Problem,
+		Meaning:  "The node that was asked does not run all groups yet.",
+		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
+	})
+	nodeEmpty = condition.Define(condition.Kind{
+		Code:     "node_empty",
+		Severity: condition.Problem,
+		Meaning:  "A node has joined, but holds no data and does not answer.",
+		Remedy:   "Start it, and see `systemctl status altmail` there.",
+	})
+	nodeFilling = condition.Define(condition.Kind{
+		Code:     "node_filling",
+		Severity: condition.Problem,
+		Meaning:  "A node does not hold all mail yet. The status shows the progress of its copy.",
+		Remedy:   "If that stalls, read `journalctl -u altmail` on that node.",
+	})
+	replicaMissing = condition.Define(condition.Kind{
+		Code:     "replica_missing",
+		Severity: condition.Problem,
+		Meaning:  "A node holds no replica of some groups yet.",
+		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
+	})
+	replicaNotVoting = condition.Define(condition.Kind{
+		Code:     "replica_not_voting",
+		Severity: condition.Problem,
+		Meaning:  "A node is not a voter of some groups yet.",
+		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
+	})
+	replicaBehind = condition.Define(condition.Kind{
+		Code:     "replica_behind",
+		Severity: condition.Problem,
+		Meaning:  "A node is far behind the leader of some groups.",
+		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
+	})
+	leaderMissing = condition.Define(condition.Kind{
+		Code:     "leader_missing",
+		Severity: condition.Problem,
+		Meaning:  "Some groups have no leader.",
+		Remedy:   "Run `systemctl start altmail` on the other nodes.",
+	})
+	levelPending = condition.Define(condition.Kind{
+		Code:          "level_pending",
+		Severity:      condition.Problem,
+		Meaning:       "Some groups have not reached the feature level that all nodes support.",
+		Remedy:        "If that lasts, read `journalctl -u altmail` on their leaders.",
+		ComparesNodes: true,
+	})
+	groupForming = condition.Define(condition.Kind{
+		Code:     "group_forming",
+		Severity: condition.Warning,
+		Subject:  "the group",
+		Meaning:  "A group is being added, and takes no accounts yet.",
+		Remedy:   "If that lasts, run `altmail cluster add-group N`.",
+	})
+	tooFewNodes = condition.Define(condition.Kind{
+		Code:     "too_few_nodes",
+		Severity: condition.Warning,
+		Meaning:  "The cluster has fewer nodes than `cluster.min_nodes`.",
+		Remedy:   "Add one with `altmail cluster invite`, or lower the setting.",
+	})
+	singleCopy = condition.Define(condition.Kind{
+		Code:     "single_copy",
+		Severity: condition.Warning,
+		Meaning:  "Only one of the nodes that answer holds all mail.",
+		Remedy:   "Start the other nodes, and run `altmail backup pull`.",
+	})
+	uncodedProblem = condition.Define(condition.Kind{
+		Code:     "uncoded_problem",
+		Severity: condition.Problem,
+		Meaning:  "A node of version 0.1.0 reports a problem. That version has no codes.",
+		Remedy:   "Follow the text in `altmail cluster status`.",
+	})
+	uncodedWarning = condition.Define(condition.Kind{
+		Code:     "uncoded_warning",
+		Severity: condition.Warning,
+		Meaning:  "A node of version 0.1.0 reports a warning.",
+		Remedy:   "Follow the text in `altmail cluster status`.",
+	})
+)

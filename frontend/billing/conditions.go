@@ -1,0 +1,31 @@
+package billing
+
+import "altmail.se/altmail/cluster/condition"
+
+// The conditions of cluster status that this package detects.
+var (
+	paymentsWaiting = condition.Define(condition.Kind{
+		Code:     "payments_waiting",
+		Severity: condition.Note,
+		Meaning:  "Payments wait for another event from Stripe.",
+		Remedy:   "See `altmail billing status`.",
+	})
+	refundsOpen = condition.Define(condition.Kind{
+		Code:     "refunds_to_review",
+		Severity: condition.Note,
+		Meaning:  "Refunds or disputes have arrived.",
+		Remedy:   "See `altmail billing status`.",
+	})
+	paymentsStuck = condition.Define(condition.Kind{
+		Code:     "payments_stuck",
+		Severity: condition.Warning,
+		Meaning:  "Payments could not be applied, or need your review.",
+		Remedy:   "See `altmail billing status`.",
+	})
+	secretStolen = condition.Define(condition.Kind{
+		Code:     "webhook_secret_stolen",
+		Severity: condition.Warning,
+		Meaning:  "A stolen node knew the secret of Stripe's webhook.",
+		Remedy:   "Roll the secret in Stripe's dashboard, and run `altmail billing enable`.",
+	})
+)

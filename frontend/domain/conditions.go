@@ -1,0 +1,20 @@
+package domain
+
+import "altmail.se/altmail/cluster/condition"
+
+// The conditions of cluster status that this package detects.
+var (
+	providerDNSWrong = condition.Define(condition.Kind{
+		Code:     "dns_wrong",
+		Severity: condition.Warning,
+		Subject:  "the type and name of the records",
+		Meaning:  "DNS records of the provider's domain are missing or wrong.",
+		Remedy:   "`altmail domain dns --check` prints the lines to change.",
+	})
+	customerDNSWrong = condition.Define(condition.Kind{
+		Code:     "customer_dns_wrong",
+		Severity: condition.Warning,
+		Meaning:  "DNS records of other domains are missing or wrong.",
+		Remedy:   "Run `altmail domain dns --check`, or list the domain in `provider.unchecked_domains`.",
+	})
+)
