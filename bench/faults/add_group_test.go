@@ -148,7 +148,7 @@ func TestAddGroup(t *testing.T) {
 
 			g.must(c.Nodes[2].Signal(syscall.SIGSTOP))
 			first := g.addGroup(c.Nodes[0])
-			g.awaitStatus(c.Nodes[1], "group 2 is being added")
+			g.awaitStatus(c.Nodes[1], "[group_forming]")
 			interrupt(g, first)
 
 			up := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *lab.Node) bool { return !n.Up() })

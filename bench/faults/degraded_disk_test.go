@@ -6,7 +6,6 @@ import (
 	"context"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -29,9 +28,7 @@ func awaitProblem(t *testing.T, c *lab.Cluster, at, of *lab.Node, problem string
 			return false, nil
 		}
 		last = s.Problems
-		return want == slices.ContainsFunc(last, func(p string) bool {
-			return strings.Contains(p, of.Name) && strings.Contains(p, problem)
-		}), nil
+		return want == s.HasCondition(problem, of), nil
 	})
 	if err != nil {
 		t.Fatalf("%q of %s is shown at %s: %v wanted; it says %q", problem, of.Name, at.Name, want, last)
@@ -94,7 +91,7 @@ func TestDegradedDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	whole()
-	awaitProblem(t, c, c.Nodes[0], bad, "fails reads", true)
+	awaitProblem(t, c, c.Nodes[0], bad, "disk_failing", true)
 	bad.Disk.Clear()
 
 	full := func(n *lab.Node) {
@@ -104,7 +101,7 @@ func TestDegradedDisks(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.Disk.SetCapacity(used + used/15)
-		awaitProblem(t, c, c.Nodes[0], n, "nearly full", true)
+		awaitProblem(t, c, c.Nodes[0], n, "disk_nearly_full", true)
 	}
 	// Nodes hear of each other's disks after a while.
 	takes := func(want bool) {
@@ -133,7 +130,7 @@ func TestDegradedDisks(t *testing.T) {
 	}
 	for _, n := range c.Nodes[1:] {
 		n.Disk.SetCapacity(0)
-		awaitProblem(t, c, c.Nodes[0], n, "nearly full", false)
+		awaitProblem(t, c, c.Nodes[0], n, "disk_nearly_full", false)
 	}
 	takes(true)
 
@@ -152,7 +149,7 @@ func TestDegradedDisks(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	awaitProblem(t, c, c.Nodes[0], bad, "disk is full", true)
+	awaitProblem(t, c, c.Nodes[0], bad, "disk_full", true)
 	bad.Disk.SetCapacity(0)
 	takes(true)
 	if err := bad.Kill(); err != nil {

@@ -61,7 +61,7 @@ func TestNearLeaders(t *testing.T) {
 			}
 			return err == nil && near == 4, nil
 		}))
-		status, _, err := c.CLI(ctx, c.Nodes[2], "cluster", "status")
+		status, _, err := c.CLI(ctx, c.Nodes[2], "cluster", "status", "--verbose")
 		must(err)
 		t.Logf("%s leads nothing after %s\n%s", c.Nodes[far].Name, time.Since(begin).Round(time.Second), status)
 		if n := len(regexp.MustCompile(`(?m)^node\d +node\d +\d+\.\d ms$`).FindAllString(status, -1)); n != 3 {

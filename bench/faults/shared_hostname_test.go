@@ -106,7 +106,7 @@ func TestOneNameThreeAddresses(t *testing.T) {
 	t.Logf("the ports were closed after %s", time.Since(begin).Round(time.Millisecond))
 	s, err := c.Status(ctx, alone)
 	must(err)
-	if !strings.Contains(strings.Join(s.Problems, "\n"), alone.Name+": its mail ports are closed") {
+	if !s.HasCondition("mail_ports_closed", alone) {
 		t.Errorf("the status reports %q", s.Problems)
 	}
 	run("(echo Subject: msmtp; echo; echo text) | msmtp -C msmtprc USER")

@@ -211,7 +211,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 	}
 	entry := p.followRunbook(c.Nodes)
 	p.awaitOutput(first, "entry "+entry, "audit", "list", "--verb", "cluster skip")
-	p.awaitOutput(first, "config unset store.deferred_commands", "cluster", "status")
+	p.awaitOutput(first, "[commands_deferred]", "cluster", "status")
 
 	kind := strings.Trim(p.runOK(first, "config", "get", "store.deferred_commands"), "[]'\n")
 	p.awaitOutput(first, `"`+strings.TrimPrefix(kind, "deliver:")+`"`, "account", "list", "--json")
@@ -253,7 +253,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 	}
 	p.awaitOutput(first, "altmail_panics_total.imap=1", "stats")
 	p.awaitOutput(first, "altmail_panics_total.smtp=0", "stats")
-	p.awaitOutput(c.Nodes[1], "a bug caused a panic in the last day (imap)", "cluster", "status")
+	p.awaitOutput(c.Nodes[1], `"subject": "imap"`, "cluster", "status", "--json")
 
 	t.Log("the corrected version takes the message")
 	for _, n := range c.Nodes {

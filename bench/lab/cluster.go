@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -261,8 +262,23 @@ type Status struct {
 			Voter bool   `json:"voter"`
 		} `json:"replicas"`
 	} `json:"groups"`
-	Problems []string `json:"problems"`
-	Warnings []string `json:"warnings"`
+	Problems   []string    `json:"problems"`
+	Warnings   []string    `json:"warnings"`
+	Conditions []Condition `json:"conditions"`
+}
+
+// Condition is a problem, warning or note of the status.
+type Condition struct {
+	Code    string `json:"code"`
+	Node    string `json:"node"`
+	Subject string `json:"subject"`
+}
+
+// HasCondition reports whether the status has a code. If of is not nil, it must be about that node.
+func (s *Status) HasCondition(code string, of *Node) bool {
+	return slices.ContainsFunc(s.Conditions, func(c Condition) bool {
+		return c.Code == code && (of == nil || c.Node == of.Name)
+	})
 }
 
 // Status asks a node for the cluster's status.

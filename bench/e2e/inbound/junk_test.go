@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -322,7 +323,9 @@ func TestRspamd(t *testing.T) {
 	w.expect(nodes[2], "deferred", "", 451)
 	w.until("the warning", func() bool {
 		s, err := w.cluster.Status(w.ctx, nodes[1])
-		return err == nil && strings.Contains(strings.Join(s.Problems, "\n"), "milter "+gone.milter+" does not answer")
+		return err == nil && slices.ContainsFunc(s.Conditions, func(c lab.Condition) bool {
+			return strings.HasPrefix(c.Code, "junk_filter_") && c.Subject == "milter "+gone.milter
+		})
 	})
 
 	// After its restart, the node teaches the move that rspamd missed, and no earlier one.

@@ -99,7 +99,7 @@ func TestClone(t *testing.T) {
 		t.Fatalf("%d objects were deleted while both clusters ran", len(gone))
 	}
 	for _, each := range []*cluster{c, clone} {
-		each.awaitWarning("altmail bucket claim")
+		each.awaitWarning("bucket_foreign")
 		each.await("all mail", func() error { return each.mail.verify(t, each.Nodes[0]) })
 	}
 

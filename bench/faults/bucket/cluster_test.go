@@ -205,15 +205,15 @@ func (c *cluster) awaitOffloaded() {
 	c.awaitStatus("all bodies to leave the nodes", func(s lab.BucketStatus) bool { return s.Local == 0 && s.Offloaded > 0 })
 }
 
-// awaitWarning waits for a line of cluster status.
-func (c *cluster) awaitWarning(text string) {
+// awaitWarning waits for a code of cluster status.
+func (c *cluster) awaitWarning(code string) {
 	c.t.Helper()
-	c.await("cluster status to say "+text, func() error {
+	c.await("cluster status to say "+code, func() error {
 		s, err := c.Status(c.ctx, c.listServing()[0])
 		if err != nil {
 			return err
 		}
-		return expect(strings.Contains(strings.Join(s.Warnings, "\n"), text), "it says %q", s.Warnings)
+		return expect(s.HasCondition(code, nil), "it says %q", s.Warnings)
 	})
 }
 
@@ -224,7 +224,8 @@ func (c *cluster) awaitHealthy() {
 		if err != nil {
 			return err
 		}
-		return expect(s.Healthy && !strings.Contains(strings.Join(s.Warnings, "\n"), "bucket"), "%q, %q", s.Problems, s.Warnings)
+		isOfBucket := func(c lab.Condition) bool { return strings.HasPrefix(c.Code, "bucket_") || c.Subject == "bucket" }
+		return expect(s.Healthy && !slices.ContainsFunc(s.Conditions, isOfBucket), "%q, %q", s.Problems, s.Warnings)
 	})
 }
 
@@ -304,4 +305,10 @@ func (c *cluster) verifyAll(ledgers ...*ledger) {
 		keys, err := c.store.ListBodies(c.ctx, "")
 		return errors.Join(err, expect(len(keys) == messages, "%d objects for %d messages", len(keys), messages))
 	})
+}
+
+// hasFailingTask reports whether cluster status says that a task of offloading fails.
+func (c *cluster) hasFailingTask(task string) bool {
+	s, err := c.Status(c.ctx, c.listServing()[0])
+	return err == nil && slices.Contains(s.Conditions, lab.Condition{Code: "bucket_task_failing", Subject: task})
 }

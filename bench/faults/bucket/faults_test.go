@@ -5,7 +5,6 @@ package bucket
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,7 +40,7 @@ func TestStoreFaults(t *testing.T) {
 		c.awaitMarks(2)
 		c.awaitUpload()
 		c.must(c.store.Nodes[[]int{2, 0}[round%2]].Kill()) // first not the endpoint, then it
-		c.awaitWarning("the bucket fails")
+		c.awaitWarning("bucket_unreachable")
 		c.must(c.store.Restart(c.ctx))
 	}
 	c.awaitUpload()
@@ -103,7 +102,7 @@ func TestFullStore(t *testing.T) {
 		if s.Offloaded > len(c.mail.fates)-10 {
 			t.Errorf("the nodes freed bodies that the full store cannot have: %+v", s)
 		}
-		return strings.Contains(strings.Join(s.Warnings, "\n"), "not full")
+		return len(s.Warnings) > 0 && c.hasFailingTask("upload")
 	})
 	c.await("all mail", func() error { return c.mail.verify(t, c.Nodes[1]) })
 	c.expungeMail(c.mail.listStored()[8:12]...)
@@ -138,7 +137,7 @@ func TestDamagedObjects(t *testing.T) {
 
 	// The sweep finds a deleted object without a reader.
 	c.must(c.store.Client().RemoveObject(c.ctx, garage.Bucket, keys[0], minio.RemoveObjectOptions{}))
-	c.awaitWarning("altmail bucket repair")
+	c.awaitWarning("bucket_objects_missing")
 	flipBit(keys[1], 200)
 	c.writeObject(keys[2], saved[keys[2]][:1000])
 	c.writeObject(keys[3], saved[keys[4]])
@@ -169,7 +168,7 @@ func TestDamagedObjects(t *testing.T) {
 		slices.Sort(named)
 		return slices.Equal(named, damaged)
 	})
-	c.awaitWarning(fmt.Sprintf("missing or damaged, %d in all", len(damaged)))
+	c.awaitWarning("bucket_objects_missing")
 
 	for _, key := range damaged {
 		c.writeObject(key, saved[key])

@@ -131,7 +131,7 @@ func TestOutage(t *testing.T) {
 		if got := full.listMail(); !slices.Equal(got, names) {
 			t.Errorf("with the store %s, the full Maildir has %q", outage.name, got)
 		}
-		c.awaitWarning("the bucket fails")
+		c.awaitWarning("bucket_unreachable")
 
 		c.must(outage.end())
 		for _, n := range c.Nodes {
