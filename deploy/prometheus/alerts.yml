@@ -31,11 +31,19 @@ groups:
           summary: "A replica on {{ $labels.instance }} needs attention"
           description: "Run: altmail cluster status"
       - alert: AltmailClusterProblems
-        expr: max by (job) (altmail_cluster_problems) > 0
+        # This covers the nodes of version 0.1.0, which report no codes.
+        expr: max by (job) (altmail_cluster_problems unless on (job, instance) altmail_cluster_conditions) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The cluster reports problems or warnings"
+          description: "Run: altmail cluster status"
+      - alert: AltmailCondition
+        expr: max by (job, code, node) (altmail_cluster_conditions{severity!="note"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster reports {{ $labels.code }}{{ with $labels.node }} for {{ . }}{{ end }}"
           description: "Run: altmail cluster status"
       - alert: AltmailBackupOld
         expr: max by (job) (altmail_backup_age_seconds) > max by (job) (altmail_backup_within_seconds > 0)
