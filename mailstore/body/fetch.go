@@ -72,7 +72,8 @@ func (g *group) fetchInto(
 		again, missed, err := g.fetchBundle(ctx, peer, index, bundle)
 		sem.Release(weight)
 		if isBackfill {
-			g.s.net.backBundle.Store(adaptBundle(limit, time.Since(began)))
+			wasFull := len(rest) > 0 && len(missed) == 0
+			g.s.net.backBundle.Store(adaptBundle(limit, time.Since(began), wasFull))
 			pauseBackfill(ctx, time.Since(began))
 		}
 		left = append(left, missed...)
@@ -88,10 +89,11 @@ func (g *group) fetchInto(
 const minBundle = maxRange / 8
 
 // adaptBundle returns the limit for the backfill's next bundle, so that one takes at most about two
-// seconds. On a narrow link, a full one would show no progress for long, or exceed callTimeout.
-func adaptBundle(limit int64, took time.Duration) int64 {
+// seconds. On a narrow link, one of maxRange would show no progress for long, or exceed callTimeout. A quick
+// call proves nothing unless its bundle was full and has arrived.
+func adaptBundle(limit int64, took time.Duration, wasFull bool) int64 {
 	switch {
-	case took < time.Second:
+	case took < time.Second && wasFull:
 		return min(2*limit, maxRange)
 	case took > 2*time.Second:
 		return max(limit/2, minBundle)
