@@ -15,7 +15,7 @@ var (
 		Severity: condition.Problem,
 		Meaning:  "A node holds a different history than others, and may have the only copy of some mail.",
 		Remedy: "Do not wipe or evict it. Run `altmail cluster status` on each node, and follow \"Two histories\" in " +
-			"[Failures](../failures.md).",
+			"docs/failures.md.",
 	})
 	dataRolledBack = condition.Define(condition.Kind{
 		Code:     "data_rolled_back",

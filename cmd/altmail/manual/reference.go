@@ -87,7 +87,7 @@ func FormatSettingReference() string {
 const aboutConditions = "Each problem, warning and note of `altmail cluster status` has one of these codes. " +
 	"A code keeps its meaning in all later versions, but the text beside it may change. " +
 	"The node and the subject distinguish the conditions of one code. " +
-	"[Monitoring](../operations.md#monitoring) describes the status, the alerts and the metric."
+	"`docs/operations.md` describes the status, the alerts and the metric."
 
 // FormatConditionReference returns docs/reference/conditions.md.
 func FormatConditionReference(kinds []condition.Kind) string {
