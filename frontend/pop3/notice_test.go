@@ -56,9 +56,10 @@ func TestLostBodyIsReplacedByNotice(t *testing.T) {
 
 	k.stack.RecordLost(k.anna.Group(), body)
 	c := k.logIn()
+	const automatic = "Auto-Submitted: auto-generated\r\nMIME-Version: 1.0\r\n"
 	for command, want := range map[string]string{
-		"RETR 1":  header + lossText,
-		"TOP 1 0": header + lossText[:strings.Index(lossText, "This text")],
+		"RETR 1":  header + automatic + lossText,
+		"TOP 1 0": header + automatic + lossText[:strings.Index(lossText, "This text")],
 		"RETR 2":  three[1],
 	} {
 		got := c.readText(command)

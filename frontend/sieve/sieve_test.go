@@ -245,9 +245,9 @@ Date: Tue, 01 Dec 2026 12:00:00 +0000
 Message-ID: <ID@example.org>
 In-Reply-To: <1@remote.example>
 References: <0@remote.example> <1@remote.example>
-Auto-Submitted: auto-replied
 X-Auto-Response-Suppress: All
 Precedence: bulk
+Auto-Submitted: auto-replied
 MIME-Version: 1.0
 Content-Type: text/plain; charset=utf-8
 Content-Transfer-Encoding: quoted-printable
