@@ -25,7 +25,7 @@ var (
 // the same mail group. It needs a quiet machine and takes about 90 seconds.
 func TestFairness(t *testing.T) {
 	if *fairness == "" {
-		t.Skip("a measurement: run it with -fairness all")
+		t.Skip("a measurement: run it with -fairness all; see .ci/long fairness")
 	}
 	must := func(err error) {
 		t.Helper()

@@ -21,7 +21,7 @@ import (
 // which are 7 ms apart. Then a near node and the far one change places.
 func TestNearLeaders(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes two minutes")
+		t.Skip("takes two minutes; see .ci/long faults")
 	}
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)

@@ -51,7 +51,7 @@ func TestOutbound(t *testing.T) {
 // TestOutboundSabotage shows that the rules catch a node that ignores a failed claim.
 func TestOutboundSabotage(t *testing.T) {
 	if !*patient {
-		t.Skip("takes long: -patient")
+		t.Skip("takes long: -patient; see .ci/long seeded")
 	}
 	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "unclaimed_dot")
 	if err != nil {

@@ -213,10 +213,10 @@ func pullBackup(t *testing.T, ctx context.Context, c *lab.Cluster) (repo string)
 // TestNoiseSeesUnsealed shows that the scan is not blind: a build that leaves
 // out one seal is caught each time.
 func TestNoiseSeesUnsealed(t *testing.T) {
-	bugs := []string{"unsealed_body", "unsealed_cryptfs", "unsealed_log"}
 	if testing.Short() {
-		bugs = bugs[:1]
+		t.Skip("each seeded bug needs a build: .ci/long seeded")
 	}
+	bugs := []string{"unsealed_body", "unsealed_cryptfs", "unsealed_log"}
 	for _, bug := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug)

@@ -132,6 +132,9 @@ const catchTime = 10 * time.Minute
 // segment's name and of the state under a marker are seen by TestNoSyncIsSeen
 // of package disk: here other syncs of a running cluster soon make up for them.
 func TestSabotage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each seeded bug needs a build: .ci/long seeded")
+	}
 	t.Logf("seed %d", *seed)
 	for _, c := range []struct {
 		bug    string
@@ -160,9 +163,6 @@ func TestSabotage(t *testing.T) {
 			}
 			if c.slow && !*patient && *onlyBug == "" {
 				t.Skip("takes long: -patient")
-			}
-			if testing.Short() && c.bug != "answer_early" {
-				t.Skip("one bug stands for all with -short")
 			}
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), c.bug)
 			if err != nil {

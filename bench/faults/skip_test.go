@@ -171,6 +171,9 @@ func (p *poisoned) grantBackup() (pull func(), restoreAt func(time.Time)) {
 
 // TestSkipPoisonedEntry follows "An entry stops every node" in docs/failures.md.
 func TestSkipPoisonedEntry(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each seeded bug needs a build: .ci/long seeded")
+	}
 	t.Parallel()
 	const poisonSize = 80_000
 	corrected := binary(t)

@@ -63,6 +63,9 @@ func TestUpgrade(t *testing.T) {
 
 // TestUpgradeSabotage shows that the upgrade fails if a node uses the next level too early.
 func TestUpgradeSabotage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each seeded bug needs a build: .ci/long seeded")
+	}
 	next, err := lab.BuildWithBug(t.Context(), t.TempDir(), "early_level", nextLevelTag)
 	if err != nil {
 		t.Fatal(err)

@@ -40,6 +40,9 @@ func (c collecting) Data(r io.Reader) error {
 
 // An outside contact is told of a lost majority without the queue, and of its return through it.
 func TestAlertsOfLostMajority(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes minutes; see .ci/long mail")
+	}
 	o, messages := newOutside(t), make(chan string, 100)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	o.must(err)

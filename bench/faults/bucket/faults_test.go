@@ -183,7 +183,7 @@ func TestDamagedObjects(t *testing.T) {
 // TestSeededBugs shows that the tests can fail.
 func TestSeededBugs(t *testing.T) {
 	if testing.Short() {
-		t.Skip("each bug needs a build")
+		t.Skip("each bug needs a build; see .ci/long bucket")
 	}
 	for _, bug := range []struct{ name, test, finding string }{
 		{"no_read_back", "TestFullStore", "the nodes freed bodies"},

@@ -182,7 +182,7 @@ func TestSiteLosesPower(t *testing.T) {
 	for name, rules := range map[string]disk.Rules{"posix": disk.POSIX, "ext4": disk.Ext4} {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && name != "posix" {
-				t.Skip("the strictest rules stand for all with -short")
+				t.Skip("the strictest rules stand for all with -short; see .ci/long disk")
 			}
 			s := newSite(t, 3, disk.Options{Rules: rules}, "")
 			for round := range *losses {
@@ -225,6 +225,9 @@ func TestSiteLosesPower(t *testing.T) {
 // does not come up, when the whole site loses power right after the answers.
 // The build without a bug goes through the same and has everything.
 func TestNoSyncIsSeen(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each seeded bug needs a build: .ci/long disk")
+	}
 	// Most bugs show as a cluster that does not recover. It gets five times as long
 	// as the build without a bug needed.
 	patience := 30 * time.Second
@@ -237,9 +240,6 @@ func TestNoSyncIsSeen(t *testing.T) {
 		patience = max(10*time.Second, 5*took)
 	})
 	bugs := []string{"nosync_raftdb", "nosync_segment", "nosync_dir", "nosync_state"}
-	if testing.Short() {
-		bugs = bugs[:1]
-	}
 	for _, bug := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			// Another sync can happen to cover for the missing one.

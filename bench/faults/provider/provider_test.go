@@ -73,7 +73,7 @@ func TestProvider(t *testing.T) {
 // breaks, with nothing but its usual mix of actions.
 func TestSabotage(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a bug may take several seeds")
+		t.Skip("a bug may take several seeds; see .ci/long provider")
 	}
 	// About one seed in eight finds the rarest bug, so that 60 seeds miss it once in 3,000 runs.
 	const mostSeeds = 60

@@ -9,6 +9,9 @@ import (
 
 // TestPatchesCompile also covers the bugs that are only run by hand.
 func TestPatchesCompile(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each seeded bug needs a build: .ci/long seeded")
+	}
 	eachBug(t, func(t *testing.T, name string, files map[string]string) {
 		var packages []string
 		for file := range files {

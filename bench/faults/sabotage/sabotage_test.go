@@ -57,7 +57,7 @@ func TestPatchesApply(t *testing.T) {
 
 func TestSimulationDetects(t *testing.T) {
 	if *simulate == "" {
-		t.Skip("by hand, with -simulate NAME")
+		t.Skip("by hand, with -simulate NAME; see .ci/long simulation")
 	}
 	out, err := goWithBug(t, *simulate, "test", "-vet=off", "-failfast", "./mailstore/sim", "-sim.schedules", "3000")
 	t.Logf("%.2000s", out)

@@ -388,7 +388,7 @@ var fillMemory = flag.Bool("fill-memory", false, "run the test that makes an acc
 
 func TestFullMemoryLeavesRoomForVacation(t *testing.T) {
 	if !*fillMemory {
-		t.Skip("needs -fill-memory")
+		t.Skip("needs -fill-memory; see .ci/long mail")
 	}
 	const keys, perRun = 50_000, sieve.MaxDuplicates
 	script := `if header :matches "message-id" "*" { }`
