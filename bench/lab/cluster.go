@@ -44,8 +44,12 @@ type Cluster struct {
 	relays    []*delay.Relay   // in front of the cluster ports, for Launch.RTT
 }
 
-// Build builds the altmail command into dir.
+// Build builds the altmail command into dir, and returns its path. Without tags, it returns the program
+// that the environment variable ALTMAIL_BIN names, if that is set.
 func Build(ctx context.Context, dir string, tags ...string) (string, error) {
+	if bin := os.Getenv("ALTMAIL_BIN"); bin != "" && len(tags) == 0 {
+		return bin, nil
+	}
 	return build(ctx, filepath.Join(dir, "altmail"+strings.Join(tags, "-")), "-tags", strings.Join(tags, ","))
 }
 

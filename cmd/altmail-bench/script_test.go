@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"testing"
 
@@ -20,15 +21,14 @@ func TestMain(m *testing.M) {
 // TestScripts runs the scripts in testdata against a new build of altmail.
 func TestScripts(t *testing.T) {
 	slowtest.SkipUnlessEnabled(t)
-	dir := t.TempDir()
-	program, err := lab.Build(t.Context(), dir)
+	program, err := lab.Build(t.Context(), t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata",
 		Setup: func(env *testscript.Env) error {
-			env.Setenv("PATH", dir+":"+env.Getenv("PATH"))
+			env.Setenv("PATH", filepath.Dir(program)+":"+env.Getenv("PATH"))
 			env.Setenv("ALTMAIL", program)
 			return nil
 		},

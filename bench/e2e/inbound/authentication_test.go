@@ -106,11 +106,8 @@ func newSigningWorld(t *testing.T) *signingWorld {
 		w.dns.Add(fmt.Sprintf("%s TXT %q %q", name, text[:len(text)/2], text[len(text)/2:]))
 	}
 
-	bin := os.Getenv("ALTMAIL_BIN")
-	if bin == "" {
-		bin, err = lab.Build(t.Context(), w.dir)
-		w.must(err)
-	}
+	bin, err := lab.Build(t.Context(), w.dir)
+	w.must(err)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	w.cluster, err = lab.Launch{Bin: bin, Dir: filepath.Join(w.dir, "c"), Nodes: 1, Plain: true, Settings: func(string) string {

@@ -154,11 +154,8 @@ func newJunkWorld(t *testing.T) *junkWorld {
 			}
 		})
 	}
-	bin := os.Getenv("ALTMAIL_BIN")
-	if bin == "" {
-		bin, err = lab.Build(ctx, t.TempDir())
-		w.must(err)
-	}
+	bin, err := lab.Build(ctx, t.TempDir())
+	w.must(err)
 	for _, r := range w.filters {
 		w.until("rspamd", func() bool { return w.get(r.normal, "/ping") != "" && w.get(r.controller, "/ping") != "" })
 	}

@@ -29,11 +29,8 @@ func TestManageSieveClients(t *testing.T) {
 	dir, err := os.MkdirTemp("", "sieve") // short enough for sockets
 	must(err)
 	t.Cleanup(func() { must(os.RemoveAll(dir)) })
-	bin := os.Getenv("ALTMAIL_BIN")
-	if bin == "" {
-		bin, err = lab.Build(ctx, dir)
-		must(err)
-	}
+	bin, err := lab.Build(ctx, dir)
+	must(err)
 	c, err := lab.StartDemo(ctx, bin, filepath.Join(dir, "demo"), 3)
 	must(err)
 	t.Cleanup(func() { must(c.Stop()) })

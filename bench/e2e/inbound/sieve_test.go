@@ -86,11 +86,8 @@ func newSieveWorld(t *testing.T) *sieveWorld {
 	dir, err := os.MkdirTemp("", "sieve") // short enough for sockets
 	w.must(err)
 	t.Cleanup(func() { w.must(os.RemoveAll(dir)) })
-	bin := os.Getenv("ALTMAIL_BIN")
-	if bin == "" {
-		bin, err = lab.Build(ctx, dir)
-		w.must(err)
-	}
+	bin, err := lab.Build(ctx, dir)
+	w.must(err)
 	w.c, err = lab.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 3, Plain: true, Settings: func(string) string {
 		return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n", l.Addr())
 	}}.Start(ctx)

@@ -87,12 +87,10 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	dir := t.TempDir()
-	w := &world{bin: os.Getenv("ALTMAIL_BIN"), retry: `["1s", "2s"]`, resolvers: map[string]*dnstest.Server{}}
+	w := &world{retry: `["1s", "2s"]`, resolvers: map[string]*dnstest.Server{}}
 	var err error
-	if w.bin == "" {
-		w.bin, err = lab.Build(t.Context(), dir)
-		must(t, err)
-	}
+	w.bin, err = lab.Build(t.Context(), dir)
+	must(t, err)
 	w.ca, err = lab.NewAuthority(dir)
 	must(t, err)
 	free, err := ports.Free(2)

@@ -28,7 +28,7 @@ func TestPeers(t *testing.T) {
 	for name := range All(cfg) {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && name != "altmail-3" && name != "postfix-dovecot" {
-				t.Skip("two peers stand for all with -short")
+				t.Skip("two peers stand for all with -short; see .ci/long mail")
 			}
 			p := All(cfg)[name]
 			v, err := p.Version(t.Context())
@@ -95,12 +95,9 @@ func TestPeers(t *testing.T) {
 }
 
 func findAltmail(t testing.TB) string {
-	bin := os.Getenv("ALTMAIL_BIN") // one that was built already
-	if bin == "" {
-		var err error
-		if bin, err = lab.Build(t.Context(), t.TempDir()); err != nil {
-			t.Fatal(err)
-		}
+	bin, err := lab.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
 	}
 	return bin
 }
