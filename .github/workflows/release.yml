@@ -1,11 +1,16 @@
-# A tag such as v0.1.0 builds the packages and attaches them to a draft release.
+# A tag such as v0.1.0 runs all checks, builds the packages and attaches them to a draft release.
 name: release
 on:
   push:
     tags: ["v[0-9]*"]
 permissions: {}
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+    permissions:
+      contents: read
   release:
+    needs: test
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     permissions:
@@ -20,9 +25,6 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache: false
-      - run: go test -timeout 30m ./...
-        env:
-          ALTMAIL_SLOW_TESTS: "1"
       - run: deploy/release
         env:
           MAINTAINER: ${{ vars.MAINTAINER }}
