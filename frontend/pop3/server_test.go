@@ -24,7 +24,6 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
-	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -228,7 +227,7 @@ func TestNoViewWhileReadingBodies(t *testing.T) {
 	k := newKitWith(t, storetest.Options{Bodies: away.Wrap}, true, three...)
 	away.Set(true)
 	away.OnFetch.Store(new(func() {
-		if machine.Pebble(k.stack.State).Metrics().Snapshots.Count > 0 {
+		if k.stack.CountOpenViews() > 0 {
 			t.Error("a view is open")
 		}
 	}))

@@ -463,3 +463,6 @@ func (s *Stack) Account(address, password string) *lookup.Account {
 	s.t.Helper()
 	return s.Open(s.AddAccount(address, password))
 }
+
+// CountOpenViews returns how many snapshots of the state are open.
+func (s *Stack) CountOpenViews() int { return machine.Pebble(s.State).Metrics().Snapshots.Count }
