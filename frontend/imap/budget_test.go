@@ -126,6 +126,7 @@ func TestEndlessPipelineIsDelayed(t *testing.T) {
 	alice.extraWait = time.Minute // a delayed pipeline takes many seconds under the race detector
 	bob.ok("NOOP")
 	k.mailGroup().Before(func(p cluster.Proposal) error {
+		k.reportOtherAccounts() // on a slow machine, one pipeline outlasts the scheduler's memory of them
 		if n := storetest.CountChanges(p); n > 50 {
 			t.Errorf("%d changes of ten messages in one entry", n)
 		}
