@@ -245,7 +245,17 @@ func (c *Cluster) Run(ctx context.Context, stdin string, args ...string) (Result
 
 // Wait polls a condition ten times a second until it holds, fails, or ctx ends.
 func (c *Cluster) Wait(ctx context.Context, cond func() (bool, error)) error {
-	return process.Poll(ctx, 100*time.Millisecond, cond)
+	var next time.Time
+	return process.Poll(ctx, 100*time.Millisecond, func() (bool, error) {
+		began := time.Now()
+		if began.Before(next) {
+			return false, nil
+		}
+		isMet, err := cond()
+		// Many conditions start a program. Asking those at each tick would take half a core.
+		next = began.Add(min(5*time.Since(began), 500*time.Millisecond))
+		return isMet, err
+	})
 }
 
 // Status is the output of altmail cluster status --json.

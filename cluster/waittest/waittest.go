@@ -7,14 +7,15 @@ import (
 )
 
 // Poll calls isMet until it returns true, and reports whether it did so within the limit. The pause
-// follows each call, so that slow calls do not overload a busy machine.
+// follows each call. After a slow call, such as one that starts a program, it is up to ten times as
+// long, so that waiting leaves the CPU to others.
 func Poll(limit, pause time.Duration, isMet func() bool) bool {
 	deadline := time.Now().Add(limit)
-	for !isMet() {
+	for began := time.Now(); !isMet(); began = time.Now() {
 		if time.Now().After(deadline) {
 			return false
 		}
-		time.Sleep(pause)
+		time.Sleep(min(max(pause, 4*time.Since(began)), 10*pause))
 	}
 	return true
 }

@@ -56,7 +56,7 @@ func (o *offloading) awaitOutput(n *demo.Node, line, text string) {
 		out, _ := o.runLine(n, line)
 		if strings.Contains(out, text) {
 			return
-		} else if time.Now().After(deadline) || !pause(o.t.Context(), 100*time.Millisecond) {
+		} else if time.Now().After(deadline) || !pause(o.t.Context(), 250*time.Millisecond) {
 			o.t.Fatalf("%s does not print %q: %s", line, text, out)
 		}
 	}

@@ -69,7 +69,7 @@ func (o *outside) same(n *demo.Node) {
 		if code == exit.Done {
 			return
 		}
-		if time.Now().After(deadline) || !pause(o.t.Context(), 100*time.Millisecond) {
+		if time.Now().After(deadline) || !pause(o.t.Context(), 250*time.Millisecond) {
 			o.t.Fatalf("the replicas are not equal: exit code %d: %s", code, out)
 		}
 	}
@@ -276,7 +276,7 @@ func TestErased(t *testing.T) {
 	}
 	// The time within which deleted mail is erased (P6) counts from the end of the undelete time.
 	for !strings.Contains(o.ok("account", "show", d.Info.Account.Address, "--config", nodes[0].Config), "0 messages hidden") {
-		if time.Since(deleted) > keep+2*patience || !pause(t.Context(), 100*time.Millisecond) {
+		if time.Since(deleted) > keep+2*patience || !pause(t.Context(), 250*time.Millisecond) {
 			t.Fatal("the hidden message does not expire")
 		}
 	}

@@ -34,7 +34,7 @@ func TestRestoredCopy(t *testing.T) {
 			if got == code && strings.Contains(out, text) {
 				return
 			}
-			if time.Now().After(end) || !pause(t.Context(), 100*time.Millisecond) {
+			if time.Now().After(end) || !pause(t.Context(), 250*time.Millisecond) {
 				t.Fatalf("%v: exit code %d: %s", args, got, out)
 			}
 		}

@@ -60,7 +60,7 @@ func (o *outside) awaitMetric(n *demo.Node, name string, low, high int) {
 		if err == nil && low <= got && got <= high {
 			return
 		}
-		if time.Now().After(deadline) || !pause(o.t.Context(), 100*time.Millisecond) {
+		if time.Now().After(deadline) || !pause(o.t.Context(), 250*time.Millisecond) {
 			o.t.Fatalf("%s: %s is %d, want %d to %d: %v", n.Name, name, got, low, high, err)
 		}
 	}

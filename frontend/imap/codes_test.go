@@ -104,8 +104,12 @@ func TestResponseCodes(t *testing.T) {
 		t.Errorf("only %d codes were found: %v", len(codes), codes)
 	}
 	t.Log(codes)
+	inStories := map[string]bool{}
+	for _, match := range regexp.MustCompile(`(?:OK|NO|BAD|BYE|PREAUTH) \[([^] ]+)[] ]`).FindAllStringSubmatch(reported.String(), -1) {
+		inStories[match[1]] = true
+	}
 	for _, c := range codes {
-		in := regexp.MustCompile(`(OK|NO|BAD|BYE|PREAUTH) \[` + c + `[] ]`).MatchString(reported.String())
+		in := inStories[c]
 		test := untold[c]
 		switch {
 		case in && test != "":

@@ -3,6 +3,7 @@ package body
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -206,9 +207,9 @@ func checkStore(t testing.TB, s *Store) {
 
 func randBody(rng *rand.Rand, size int) ([]byte, cluster.BodyRef) {
 	b := make([]byte, size)
-	for i := range b {
-		b[i] = byte(rng.Uint32())
-	}
+	var seed [32]byte
+	binary.LittleEndian.PutUint64(seed[:], rng.Uint64())
+	rand.NewChaCha8(seed).Read(b) // it never fails
 	return b, cluster.BodyRef{ID: sha256.Sum256(b), Size: uint32(size)}
 }
 
