@@ -1,6 +1,9 @@
 package cluster
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // Beat is the interval between the heartbeats of a leader. Waking an idle process
 // costs more than most periodic tasks do, so these tasks run on a beat too.
@@ -26,4 +29,16 @@ func Until(now time.Time, period time.Duration) time.Duration {
 // agree.
 func Tick(period time.Duration) <-chan time.Time {
 	return time.After(Until(time.Now(), period))
+}
+
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

@@ -89,7 +89,7 @@ func (g *Group) startFetch(t snapshot.Offer) {
 func (g *Group) watchSource(ctx context.Context, source cluster.NodeID, giveUp func()) {
 	for {
 		received := g.fetch.bytes.Load()
-		if !sleep(ctx, g.o.Tuning.retryDelay()) {
+		if !cluster.Sleep(ctx, g.o.Tuning.retryDelay()) {
 			return
 		}
 		if leader, known := g.Leader(); !known || leader == source {

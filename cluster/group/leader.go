@@ -40,22 +40,10 @@ func (g *Group) takeOver(r *raft.Raft) {
 			}
 		}
 		g.o.Log.Debug("epoch not yet logged", "term", term, "err", err)
-		if !sleep(g.ctx, pause) {
+		if !cluster.Sleep(g.ctx, pause) {
 			return
 		}
 		pause = min(2*pause, 200*time.Millisecond)
-	}
-}
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

@@ -73,7 +73,7 @@ func (g *Group) replaceState(ctx context.Context, f snapshot.Fetched) error {
 		if g.fetch.offered.Load() > g.store.Durable() {
 			return g.replaceAll(f)
 		}
-		if !sleep(ctx, g.o.Tuning.retryDelay()) {
+		if !cluster.Sleep(ctx, g.o.Tuning.retryDelay()) {
 			return errors.Join(ctx.Err(), f.Stage.Abort())
 		}
 	}
@@ -141,7 +141,7 @@ func (g *Group) rebuildState() {
 			}
 			g.o.Log.Warn("could not rebuild the lost state; retrying", "from", m.Node, "err", err)
 		}
-		if !sleep(g.ctx, pause) {
+		if !cluster.Sleep(g.ctx, pause) {
 			return
 		}
 		pause = min(2*pause, time.Minute)

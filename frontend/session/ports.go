@@ -125,7 +125,7 @@ func (m *Ports) WatchMajority(
 			return
 		}
 		m.update(log, err)
-		if err == nil && !sleep(ctx, majorityEvery) {
+		if err == nil && !cluster.Sleep(ctx, majorityEvery) {
 			return
 		}
 	}
@@ -140,7 +140,7 @@ func awaitMajority(ctx context.Context, confirm func(context.Context) error) err
 		if err == nil {
 			return nil
 		}
-		if !sleep(ctx, majorityRetry) {
+		if !cluster.Sleep(ctx, majorityRetry) {
 			return err
 		}
 	}
@@ -199,7 +199,7 @@ func ConfirmAny(ctx context.Context, checks []func(context.Context) error) error
 	results := make(chan error, len(checks))
 	for i, check := range checks {
 		go func() {
-			if sleep(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
+			if cluster.Sleep(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
 				results <- check(ctx)
 			} else {
 				results <- ctx.Err()
@@ -215,16 +215,4 @@ func ConfirmAny(ctx context.Context, checks []func(context.Context) error) error
 		err = errors.Join(err, result)
 	}
 	return err
-}
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/commit"
@@ -24,7 +24,7 @@ func (n *Node) beginBackupPeriod(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			n.log.Info("could not begin to watch the age of backups; will try again", "err", err)
 		}
-		if !upkeep.Sleep(ctx, time.Second) {
+		if !cluster.Sleep(ctx, time.Second) {
 			return
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/server/states"
-	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision/token"
@@ -152,7 +151,7 @@ func (n *Node) awaitNewCluster(mailGroups int) {
 	ctx, cancel := context.WithTimeout(n.ctx, 5*time.Second)
 	defer cancel()
 	for !n.isFounded(ctx, mailGroups) {
-		if !upkeep.Sleep(ctx, 20*time.Millisecond) {
+		if !cluster.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -54,7 +55,7 @@ const healPatience = time.Minute
 func (r *Runner) awaitHealing(ctx context.Context) error {
 	deadline := time.Now().Add(healPatience)
 	for r.Bodies.Stats().Missing > 0 && time.Now().Before(deadline) {
-		if !Sleep(ctx, 50*time.Millisecond) {
+		if !cluster.Sleep(ctx, 50*time.Millisecond) {
 			return ctx.Err()
 		}
 	}

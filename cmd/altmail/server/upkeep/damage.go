@@ -83,12 +83,12 @@ func (d *Damage) recordFindings(ctx context.Context, write func(context.Context,
 		}
 		for f := range d.takeFindings() {
 			for f.record(ctx, write) != nil {
-				if !Sleep(ctx, time.Second) {
+				if !cluster.Sleep(ctx, time.Second) {
 					return
 				}
 			}
 		}
-		if !Sleep(ctx, time.Minute) {
+		if !cluster.Sleep(ctx, time.Minute) {
 			return
 		}
 	}

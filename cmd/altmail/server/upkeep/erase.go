@@ -41,7 +41,7 @@ func (r *Runner) awaitPurge(ctx context.Context) error {
 		if err != nil || what == "" {
 			return err
 		}
-		if waited == purgePatience || !Sleep(ctx, time.Second) {
+		if waited == purgePatience || !cluster.Sleep(ctx, time.Second) {
 			return fmt.Errorf("the state still has %s; see altmail cluster status", what)
 		}
 	}

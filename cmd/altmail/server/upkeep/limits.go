@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore/body"
 )
@@ -139,7 +140,7 @@ func (u usage) lacksMemory(hasWarned bool) bool {
 // watchLimits updates the warnings once a minute.
 func (r *Runner) watchLimits(ctx context.Context) {
 	started := time.Now()
-	for Sleep(ctx, time.Minute) {
+	for cluster.Sleep(ctx, time.Minute) {
 		st := r.Bodies.Stats()
 		u := usage{
 			within: r.EraseWithin(),

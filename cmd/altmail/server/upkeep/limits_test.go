@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
 )
 
@@ -74,7 +75,7 @@ func TestMeasureTask(t *testing.T) {
 			err                  error
 		}{{5, 5, 5, nil}, {1, 5, 5, context.Canceled}, {2, 5, 2, nil}} {
 			err := l.timeTask(scrubFact, func() error {
-				Sleep(t.Context(), run.takes)
+				cluster.Sleep(t.Context(), run.takes)
 				if got := l.measureTask(scrubFact); got != run.during {
 					t.Errorf("%+v: %v while it runs", run, got)
 				}

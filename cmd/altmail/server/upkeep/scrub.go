@@ -48,7 +48,7 @@ func (r *Runner) scrubSlowly(ctx context.Context) error {
 func newThrottle(ctx context.Context) func() {
 	worked := time.Now()
 	return func() {
-		Sleep(ctx, min(4*time.Since(worked), maxRest))
+		cluster.Sleep(ctx, min(4*time.Since(worked), maxRest))
 		worked = time.Now()
 	}
 }

@@ -93,7 +93,7 @@ func TestResumeScrub(t *testing.T) {
 						return errors.New(run.event)
 					}
 					if got += at + " "; run.event == "crash" {
-						Sleep(ctx, savePositionEvery)
+						cluster.Sleep(ctx, savePositionEvery)
 					}
 					finished(segment)
 				}

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -80,7 +81,7 @@ func (r *Runner) runEvery(ctx context.Context, fact string, period func() time.D
 		}
 		r.Log.Error(failed, "err", err)
 		// Retry after a pause, without waiting a full period.
-		if !Sleep(ctx, min(period(), time.Hour)) {
+		if !cluster.Sleep(ctx, min(period(), time.Hour)) {
 			return
 		}
 	}
@@ -101,7 +102,7 @@ func (r *Runner) awaitTurn(ctx context.Context, fact string, period func() time.
 	// The steps are short, because the period may change meanwhile.
 	for {
 		step := min(max(period()-waited, time.Second), 10*time.Second)
-		if !Sleep(ctx, step) {
+		if !cluster.Sleep(ctx, step) {
 			return false
 		}
 		waited += step
@@ -118,16 +119,4 @@ func (r *Runner) runTask(ctx context.Context, fact string, do func(context.Conte
 		return err
 	}
 	return putTime(r.Ring, fact, begun)
-}
-
-// Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }
