@@ -36,10 +36,11 @@ const (
 	Outbound    Part = "outbound"
 	Reports     Part = "reports"
 	DNSCheck    Part = "dnscheck"
+	Job         Part = "job" // background work that no other part covers
 )
 
 // Parts lists all parts, so that each series of the metric exists before its first panic.
-var Parts = []Part{SMTP, IMAP, POP3, ManageSieve, HTTP, Proxy, Sieve, Junk, Search, Outbound, Reports, DNSCheck}
+var Parts = []Part{SMTP, IMAP, POP3, ManageSieve, HTTP, Proxy, Sieve, Junk, Search, Outbound, Reports, DNSCheck, Job}
 
 // Panic is a recovered panic. It holds nothing of the data that was being processed.
 type Panic struct {
