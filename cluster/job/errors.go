@@ -41,7 +41,7 @@ func rateError(err error) severity {
 		return succeeded
 	case boundary.IsPanic(err):
 		return panicked
-	case isTolerated(err):
+	case IsTolerated(err):
 		return tolerated
 	}
 	for _, target := range outageErrors {
@@ -52,16 +52,16 @@ func rateError(err error) severity {
 	return failed
 }
 
-// isTolerated reports whether all errors that err joins are tolerated.
-func isTolerated(err error) bool {
+// IsTolerated reports whether all errors that err joins are tolerated.
+func IsTolerated(err error) bool {
 	switch e := err.(type) { //nolint:errorlint // errors.As would be content with one of them
 	case toleratedError:
 		return true
 	case interface{ Unwrap() error }:
-		return isTolerated(e.Unwrap())
+		return IsTolerated(e.Unwrap())
 	case interface{ Unwrap() []error }:
 		for _, part := range e.Unwrap() {
-			if !isTolerated(part) {
+			if !IsTolerated(part) {
 				return false
 			}
 		}

@@ -121,7 +121,7 @@ func TestOutageExplainsOnlyItsOwnErrors(t *testing.T) {
 				f.expectAfter(18*time.Minute, c.during)
 				f.isDown.Store(false)
 				f.expectAfter(10*time.Second, c.during)
-				f.expectAfter(defaultLimit, c.after)
+				f.expectAfter(DefaultLimit, c.after)
 			})
 		})
 	}
@@ -164,7 +164,7 @@ func TestLongRunIsOverdueOnlyWithoutProgress(t *testing.T) {
 			return groups.Err()
 		})})
 		f.expectAfter(time.Hour, "")
-		f.expectAfter(defaultLimit+returnTime, Overdue.Code)
+		f.expectAfter(DefaultLimit+returnTime, Overdue.Code)
 	})
 }
 

@@ -14,9 +14,11 @@ import (
 	"altmail.se/altmail/cluster/boundary"
 )
 
+// DefaultLimit is the default of Job.Limit.
+const DefaultLimit = 5 * time.Minute
+
 const (
 	defaultRetry = time.Second
-	defaultLimit = 5 * time.Minute
 	maxDoublings = 4
 	// logEvery is the least time between two logged failures of one job.
 	logEvery = time.Minute
@@ -56,7 +58,7 @@ func (r *Runner) Start(ctx context.Context, jobs ...Job) <-chan struct{} {
 
 func (r *Runner) addWorker(j Job) *worker {
 	j.Retry = cmp.Or(j.Retry, defaultRetry)
-	j.Limit = cmp.Or(j.Limit, defaultLimit)
+	j.Limit = cmp.Or(j.Limit, DefaultLimit)
 	w := &worker{
 		Job:          j,
 		log:          cmp.Or(r.Log, slog.Default()).With("job", j.Name),

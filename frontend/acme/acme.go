@@ -10,6 +10,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -20,6 +21,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore/commit"
@@ -75,7 +77,8 @@ type Config struct {
 // Manager is one node's part in the cluster's certificates. It is safe for concurrent use.
 type Manager struct {
 	cfg     Config
-	changed chan struct{}
+	changed job.Signal
+	leading *leader // nil unless this node leads; only Step and StopOrders use it
 
 	keys    atomic.Pointer[parsedKeys]
 	chains  *lru.Cache[string, *parsedChain]
@@ -86,7 +89,7 @@ type Manager struct {
 	syncs   *rate.Limiter
 }
 
-// New returns a Manager. It serves certificates at once, and orders while Run runs.
+// New returns a Manager. It serves certificates at once, and Step orders them.
 func New(cfg Config) (*Manager, error) {
 	chains, err := lru.New[string, *parsedChain](256)
 	if err != nil {
@@ -94,7 +97,7 @@ func New(cfg Config) (*Manager, error) {
 	}
 	return &Manager{
 		cfg:     cfg,
-		changed: make(chan struct{}, 1),
+		changed: job.NewSignal(),
 		chains:  chains,
 		syncing: make(chan struct{}, 1),
 		syncs:   rate.NewLimiter(10, 1),
@@ -103,18 +106,33 @@ func New(cfg Config) (*Manager, error) {
 
 // Notify reports a change of the directory. It does not block.
 func (m *Manager) Notify() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
+	m.changed.Send()
+}
+
+// tickEvery is how often Step looks for work when the directory does not change.
+const tickEvery = time.Second
+
+// Wakeups returns the channel that signals work for Step.
+func (m *Manager) Wakeups() <-chan struct{} { return m.changed }
+
+// Step publishes this node's description and, while the node leads the directory, starts the orders
+// that are due. They go on after it has returned, until a later Step or StopOrders ends them.
+func (m *Manager) Step(ctx context.Context) (job.Result, error) {
+	// There is no backoff, because one failing name must not delay the others.
+	return job.Result{Next: tickEvery}, m.runRound(ctx)
+}
+
+// StopOrders ends the work that Step has started. Open orders stay for the next leader.
+func (m *Manager) StopOrders() {
+	l := m.leading
+	m.leading = nil
+	if l != nil {
+		l.cancel()
+		l.jobs.Wait()
 	}
 }
 
-// tickEvery is how often Run looks for work when the directory does not change.
-const tickEvery = time.Second
-
-// runRound publishes this node's description and starts the work that is due. l is the state of
-// this node's leadership, or nil. runRound returns that state for the next round, also with an error.
-func (m *Manager) runRound(ctx context.Context, l *leader) (*leader, error) {
+func (m *Manager) runRound(ctx context.Context) error {
 	s := m.cfg.Settings()
 	st, err := m.readState()
 	active := err == nil && (s.Directory != "" || st.Key != nil)
@@ -124,49 +142,25 @@ func (m *Manager) runRound(ctx context.Context, l *leader) (*leader, error) {
 		err = m.publishNode(ctx)
 	}
 	leads := active && m.cfg.Leads()
-	if l != nil && (!leads || l.isObsolete(s, st)) {
-		l.stop()
-		return nil, err
+	l := m.leading
+	if l != nil && (!leads || l.ctx.Err() != nil || l.isObsolete(s, st)) {
+		m.StopOrders()
+		l = nil
 	}
 	if err != nil || !leads {
-		return l, err
+		return err
 	}
 	if l == nil {
 		l, err = m.startLeader(ctx, s)
 		if err != nil {
-			return l, err
+			return err
 		}
+		m.leading = l
 	}
-	return l, l.startDueWork()
-}
-
-// Run publishes this node's description and, while the node leads the directory, orders
-// certificates. It returns when ctx has ended.
-func (m *Manager) Run(ctx context.Context) {
-	tick := time.NewTicker(tickEvery)
-	defer tick.Stop()
-	pace := rate.NewLimiter(10, 1)
-	var l *leader
-	defer func() { l.stop() }()
-	lastLogged := ""
-	for {
-		var err error
-		l, err = m.runRound(ctx, l)
-		if err == nil {
-			lastLogged = ""
-		} else if !isPassing(ctx, err) && err.Error() != lastLogged {
-			lastLogged = err.Error()
-			m.cfg.Log.Error("could not manage the certificates", "err", err)
-		}
-		select {
-		case <-ctx.Done():
-		case <-tick.C:
-		case <-m.changed:
-		}
-		if pace.Wait(ctx) != nil {
-			return
-		}
-	}
+	// The round uses the leader's context, so that must end if the round is cancelled.
+	stop := context.AfterFunc(ctx, l.cancel)
+	defer stop()
+	return errors.Join(l.startDueWork(), l.checkNames())
 }
 
 // listSharedNames returns the provider's names that every node serves.

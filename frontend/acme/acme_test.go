@@ -24,6 +24,7 @@ import (
 	wire "github.com/mholt/acmez/v3/acme"
 
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/acme/acmetest"
@@ -101,7 +102,9 @@ func newWorld(t *testing.T, plain bool) *world {
 		listeners[0].Close()
 	}
 	wg.Go(func() { _ = server.ServeTLS(listeners[1]) })
-	wg.Go(func() { w.Manager.Run(t.Context()) })
+	runner := job.Runner{Log: log}
+	orders := job.Job{Step: w.Step, Reset: w.StopOrders, Wake: w.Wakeups(), Gap: 100 * time.Millisecond}
+	wg.Go(func() { <-runner.Start(t.Context(), orders) })
 	t.Cleanup(func() {
 		w.check(server.Shutdown(context.Background()))
 		wg.Wait()

@@ -16,6 +16,8 @@ import (
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -35,6 +37,8 @@ const (
 	maxFormer             = 8
 	// maxResumes bounds the failures in a row after which an order is still resumed.
 	maxResumes = 8
+	// nameLimit is the time after which the work for one name counts as hanging.
+	nameLimit = time.Hour
 )
 
 // leader orders certificates with one set of settings and keys, while this node leads.
@@ -65,6 +69,8 @@ type entry struct {
 	record        nameRecord
 	own, customer bool // an extra host counts as a customer's name
 	busy          bool
+	began         time.Time     // when it last became busy
+	panicked      error         // the result of its last work, if that was a panic
 	published     bool          // the last lookup found it
 	lookAt        time.Time     // nothing is done before
 	pause         time.Duration // between the last two lookups
@@ -106,16 +112,24 @@ func (m *Manager) startLeader(ctx context.Context, s Settings) (*leader, error) 
 	if err != nil {
 		return nil, err
 	}
-	l.ctx, l.cancel = context.WithCancel(ctx)
+	l.ctx, l.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return l, nil
 }
 
-// stop ends the work of a leader, which may be nil. Its open orders stay for the next one.
-func (l *leader) stop() {
-	if l != nil {
-		l.cancel()
-		l.jobs.Wait()
+// checkNames returns an error if the work for a name has panicked or hangs. Other failures are in
+// the name's record, and have conditions of their own.
+func (l *leader) checkNames() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, e := range l.names {
+		if e.panicked != nil {
+			return fmt.Errorf("name %s: %w", name, e.panicked)
+		}
+		if e.busy && time.Since(e.began) > nameLimit {
+			return fmt.Errorf("name %s: no result within %s", name, nameLimit)
+		}
 	}
+	return nil
 }
 
 func (l *leader) isObsolete(s Settings, st state) bool {
@@ -179,16 +193,11 @@ func (l *leader) startChore(busy *atomic.Bool, complaint string, step func() err
 	l.jobs.Go(func() {
 		defer busy.Store(false)
 		for pause := lookEvery; ; pause = min(2*pause, retryEvery) {
-			err := step()
+			err := boundary.Run(boundary.Job, step)
 			if err != nil && !isPassing(l.ctx, err) {
 				l.cfg.Log.Warn(complaint, "err", err)
 			}
-			select {
-			case <-l.ctx.Done():
-				return
-			case <-time.After(pause):
-			}
-			if err == nil {
+			if !cluster.Sleep(l.ctx, pause) || err == nil {
 				return
 			}
 		}
@@ -422,9 +431,10 @@ func (l *leader) startJob(e *entry, lane *int, limit int, job func() error) bool
 	}
 	*lane++
 	e.busy = true
+	e.began = time.Now()
 	name, customer := e.record.Name, e.customer
 	l.jobs.Go(func() {
-		err := job()
+		err := boundary.Run(boundary.Job, job)
 		if err != nil && !isPassing(l.ctx, err) {
 			l.cfg.Log.Warn("could not update a certificate", "name", name, "err", err)
 		}
@@ -434,6 +444,11 @@ func (l *leader) startJob(e *entry, lane *int, limit int, job func() error) bool
 		e.busy = false
 		if err != nil {
 			e.lookAt = time.Now().Add(lookEvery)
+		}
+		e.panicked = nil
+		if boundary.IsPanic(err) {
+			e.panicked = err
+			e.lookAt = time.Now().Add(retryEvery) // each attempt may use up an order
 		}
 		if customer && (e.published || lane == &l.orders) {
 			l.Notify() // the next order can start

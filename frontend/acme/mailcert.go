@@ -9,17 +9,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
-
-// certEvery is how often a node looks for a new certificate for mail clients.
-const certEvery = time.Minute
 
 // mailTLSFact is where a self-signed certificate lies in the keyring.
 const mailTLSFact = "mail-tls"
@@ -122,24 +119,9 @@ func (c *MailCert) find(name string) *tls.Certificate {
 // FindLeaf returns the certificate that a client gets for a server name.
 func (c *MailCert) FindLeaf(name string) *x509.Certificate { return c.find(name).Leaf }
 
-// ReloadPeriodically reloads the certificate every minute and whenever now receives a signal,
-// until ctx ends.
-func (c *MailCert) ReloadPeriodically(ctx context.Context, now <-chan os.Signal) {
-	t := time.NewTicker(certEvery)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		case <-now:
-		}
-		c.reload()
-	}
-}
-
-// reload replaces the certificate if the new one is usable. It logs each reason against that once.
-func (c *MailCert) reload() {
+// Reload replaces the certificate if the new one is usable. It logs each reason against that once.
+// Its errors are tolerated, because Failure and Refusal report them.
+func (c *MailCert) Reload(context.Context) error {
 	next, err := c.load()
 	if err != nil {
 		// Certificate and key are written one after the other, so they can briefly mismatch.
@@ -147,7 +129,7 @@ func (c *MailCert) reload() {
 			c.log.Error("cannot load the certificate: clients see the previous one, "+
 				"and this node WILL NOT START AGAIN until that is fixed", "err", err)
 		}
-		return
+		return job.Tolerate(err)
 	}
 	c.failure.clear()
 	if c.Check != nil {
@@ -155,7 +137,7 @@ func (c *MailCert) reload() {
 			if c.refusal.set(err) {
 				c.log.Error("keeping the previous certificate for mail clients", "err", err)
 			}
-			return
+			return job.Tolerate(err)
 		}
 	}
 	c.refusal.clear()
@@ -163,6 +145,7 @@ func (c *MailCert) reload() {
 	if !next.Leaf.Equal(before.Leaf) {
 		c.log.Info("loaded a new certificate for mail clients", "until", next.Leaf.NotAfter)
 	}
+	return nil
 }
 
 type mailTLS struct {

@@ -8,11 +8,11 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -48,11 +48,11 @@ func TestCertificateRenewed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		hup := make(chan os.Signal)
-		go c.ReloadPeriodically(t.Context(), hup)
+		hup := job.NewSignal()
+		new(job.Runner).Start(t.Context(), job.Job{Step: job.NewStep(c.Reload), Every: time.Minute, Wake: hup})
 		want := func(when string, der []byte) {
 			t.Helper()
-			time.Sleep(certEvery + time.Second)
+			time.Sleep(time.Minute + time.Second)
 			synctest.Wait()
 			if got := shown(t, c.TLSConfig()); string(got.Raw) != string(der) || !got.Equal(c.FindLeaf("")) {
 				t.Errorf("%s: another certificate is shown", when)
@@ -67,7 +67,7 @@ func TestCertificateRenewed(t *testing.T) {
 		third, thirdKey := issue()
 		write(certFile, "CERTIFICATE", third)
 		write(keyFile, "PRIVATE KEY", thirdKey)
-		hup <- syscall.SIGHUP
+		hup.Send()
 		synctest.Wait()
 		if got := shown(t, c.TLSConfig()); string(got.Raw) != string(third) {
 			t.Error("a reload takes no new certificate")

@@ -11,7 +11,6 @@ package billing
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"regexp"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/stripe"
@@ -161,25 +161,31 @@ func (s *Service) SweepItems(ctx context.Context) error {
 	return s.advanceItems(ctx, items)
 }
 
-// advanceItems does what is due for each item, and returns the first error.
-func (s *Service) advanceItems(ctx context.Context, items []Item) (first error) {
+// advanceItems does what is due for each item. After one whose outcome is unknown, the others of its
+// subscription wait, so that they keep their order.
+func (s *Service) advanceItems(ctx context.Context, items []Item) error {
 	// A paid checkout waits for its invoice, so it comes last.
 	slices.SortStableFunc(items, func(a, b Item) int {
 		return compareBools(a.Event.Kind == stripe.Checkout, b.Event.Kind == stripe.Checkout)
 	})
 	accounts := &directory{Service: s}
+	events := job.NewBatch(ctx, "Stripe's event", 2*callTimeout)
+	waits := map[string]bool{}
 	for _, item := range items {
-		itemCtx, cancel := context.WithTimeout(ctx, callTimeout)
-		err := s.advanceItem(itemCtx, accounts, item)
-		cancel()
-		if isTemporary(err) {
+		subscription := item.Event.Subscription
+		if subscription != "" && waits[subscription] {
+			continue
+		}
+		events.Do(item.ID(), func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, callTimeout)
+			defer cancel()
+			waits[subscription] = true // it stays so after a panic
+			err := s.advanceItem(ctx, accounts, item)
+			waits[subscription] = isTemporary(err)
 			return err
-		}
-		if err != nil && first == nil {
-			first = fmt.Errorf("the event %s of Stripe: %w", item.ID(), err)
-		}
+		})
 	}
-	return first
+	return events.Err()
 }
 
 // advanceItem does what is due for an item, which need not be stored yet.

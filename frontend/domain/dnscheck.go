@@ -8,13 +8,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -229,12 +228,14 @@ const (
 	checkEvery     = time.Minute      // the provider, and the customers of a small cluster
 	timePerDomain  = 10 * time.Second // the interval of customers grows by this for each
 	transientLimit = 30 * time.Minute // a fault that lasts longer is not transient
+	domainLimit    = 4 * time.Minute  // for the check of one domain
 )
 
 // schedule is the leader's memory of one domain.
 type schedule struct {
-	due   time.Time
-	since time.Time // of the first check in a row that was not correct
+	due       time.Time
+	since     time.Time // of the first check in a row that was not correct
+	hasFailed bool      // the last check gave no verdict
 }
 
 // advance applies a verdict. It reports whether the verdict is to be stored: a fault
@@ -252,13 +253,12 @@ func (p *schedule) advance(v verdict, now time.Time, interval time.Duration) (st
 	return (v == wrong && age > 0) || age >= transientLimit
 }
 
-// Monitor checks the DNS records of all domains while its node leads the directory.
+// Monitor checks the DNS records of all domains. Its steps are for the directory's leader.
 type Monitor struct {
 	Service *Service
-	Leads   func() bool
 
 	changes atomic.Uint64
-	// Only recordMembers uses these two.
+	// Only RecordMembers uses these two.
 	seen   uint64 // of changes
 	polled time.Time
 }
@@ -266,44 +266,18 @@ type Monitor struct {
 // Notify reports a change of the directory. It does not block.
 func (m *Monitor) Notify() { m.changes.Add(1) }
 
-// Run works until ctx ends. A slow customer never delays the provider's check.
-func (m *Monitor) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	provider := &rota{Monitor: m}
-	customers := &rota{Monitor: m, customers: true}
-	wg.Go(func() { m.repeatStep(ctx, m.recordMembers) })
-	wg.Go(func() { m.repeatStep(ctx, provider.checkNext) })
-	wg.Go(func() { m.repeatStep(ctx, customers.checkNext) })
-	wg.Wait()
-}
-
-// repeatStep calls step at each tick, and less often after a failure, until ctx ends.
-func (m *Monitor) repeatStep(ctx context.Context, step func(context.Context) error) {
-	pause := checkTick
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(pause):
-		}
-		pause = checkTick
-		err := boundary.Run(boundary.DNSCheck, func() error { return step(ctx) })
-		if err != nil && ctx.Err() == nil {
-			m.Service.Log.Info("could not check DNS; will try again", "err", err)
-			pause = 10 * checkTick
-		}
-	}
-}
-
-// recordMembers keeps the record of the nodes' names and addresses up to date.
-func (m *Monitor) recordMembers(ctx context.Context) error {
-	s := m.Service
+// RecordMembers is the step that keeps the record of the nodes' names and addresses up to date.
+func (m *Monitor) RecordMembers(ctx context.Context) (job.Result, error) {
 	changes := m.changes.Load()
-	if !m.Leads() || (changes == m.seen && time.Since(m.polled) < pollMembers) {
-		return nil
+	if changes == m.seen && time.Since(m.polled) < pollMembers {
+		return job.Result{Idle: true}, nil
 	}
 	m.seen = changes
 	m.polled = time.Now()
+	return job.Result{}, boundary.Run(boundary.DNSCheck, func() error { return m.Service.storeMembers(ctx) })
+}
+
+func (s *Service) storeMembers(ctx context.Context) error {
 	members, err := s.Members(ctx)
 	if err != nil {
 		return err
@@ -329,10 +303,11 @@ func formatJSON(values ...any) string {
 	return fmt.Sprint(string(b), err)
 }
 
-// rota schedules the checks of either the provider's domain or all others.
-type rota struct {
+// Rota schedules the checks of either the provider's domain or all others, so that a slow customer
+// never delays the provider's check.
+type Rota struct {
 	*Monitor
-	customers bool
+	Customers bool
 
 	domains          map[string]*schedule
 	seen             uint64 // of Monitor.changes
@@ -340,7 +315,7 @@ type rota struct {
 }
 
 // refresh follows the list of domains, and makes all due if their records have changed.
-func (r *rota) refresh(ctx context.Context) error {
+func (r *Rota) refresh(ctx context.Context) error {
 	s := r.Service
 	p := r.Service.DescribeProvider()
 	changes := r.changes.Load()
@@ -359,7 +334,7 @@ func (r *rota) refresh(ctx context.Context) error {
 	domains := map[string]*schedule{}
 	for _, name := range all {
 		isCustomer := name != p.Domain
-		if isCustomer != r.customers || slices.Contains(s.DNS().Unchecked, name) {
+		if isCustomer != r.Customers || slices.Contains(s.DNS().Unchecked, name) {
 			continue
 		}
 		domains[name] = r.domains[name]
@@ -371,24 +346,24 @@ func (r *rota) refresh(ctx context.Context) error {
 	r.seen = changes
 	r.settings = settings
 	r.inputs = inputs
-	if !r.customers {
+	if !r.Customers {
 		return nil
 	}
 	return r.dropStaleResults(ctx, p.Domain)
 }
 
 // formatInputs returns a text that changes whenever the records of the rota's domains do.
-func (r *rota) formatInputs(ctx context.Context, provider, settings string) (string, error) {
+func (r *Rota) formatInputs(ctx context.Context, provider, settings string) (string, error) {
 	s := r.Service
 	inputs := []any{settings}
-	if !r.customers || provider == "" {
+	if !r.Customers || provider == "" {
 		known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
 		if err != nil {
 			return "", err
 		}
 		inputs = append(inputs, known)
 	}
-	if !r.customers && provider != "" {
+	if !r.Customers && provider != "" {
 		k, err := s.readLocalKeys(provider)
 		if err != nil {
 			return "", err
@@ -408,7 +383,7 @@ func (r *rota) formatInputs(ctx context.Context, provider, settings string) (str
 }
 
 // dropStaleResults forgets the faults of customers' domains that are no longer checked.
-func (r *rota) dropStaleResults(ctx context.Context, provider string) error {
+func (r *Rota) dropStaleResults(ctx context.Context, provider string) error {
 	results, err := lookup.ReadRecord[checkResults](r.Service.Lookup, resultsRecord)
 	if err != nil {
 		return err
@@ -424,28 +399,40 @@ func (r *rota) dropStaleResults(ctx context.Context, provider string) error {
 	return nil
 }
 
-// checkNext checks the domain that has been due for longest, if there is one.
-func (r *rota) checkNext(ctx context.Context) error {
-	s := r.Service
-	if !r.Leads() {
-		r.domains = nil
-		return nil
-	}
+// ForgetSchedules is called when this node no longer leads the directory.
+func (r *Rota) ForgetSchedules() { r.domains = nil }
+
+// CheckNext is the step that checks the domain that has been due for longest, if there is one.
+func (r *Rota) CheckNext(ctx context.Context) (job.Result, error) {
 	if err := r.refresh(ctx); err != nil {
-		return err
+		return job.Result{}, err
 	}
+	result := job.Result{Next: checkTick} // a backoff would delay the other domains
 	if len(r.domains) == 0 {
-		return nil
+		return result, nil
 	}
 	domain := slices.MinFunc(slices.Collect(maps.Keys(r.domains)), func(a, b string) int {
 		return r.domains[a].due.Compare(r.domains[b].due)
 	})
 	plan := r.domains[domain]
-	interval := max(checkEvery, time.Duration(len(r.domains))*timePerDomain)
-	if time.Now().Before(plan.due) {
-		return nil
+	domains := job.NewBatch(ctx, "domain", domainLimit)
+	if !time.Now().Before(plan.due) {
+		plan.due = time.Now().Add(checkEvery) // after an error, the others come first
+		plan.hasFailed = !domains.Do(domain, func(ctx context.Context) error {
+			return boundary.Run(boundary.DNSCheck, func() error { return r.checkDomain(ctx, domain, plan) })
+		})
 	}
-	plan.due = time.Now().Add(checkEvery) // after an error, the others come first
+	// The success of one domain must not hide the failure of another.
+	for _, other := range r.domains {
+		result.Idle = result.Idle || other.hasFailed
+	}
+	return result, domains.Err()
+}
+
+// checkDomain checks one domain, advances its schedule and stores a confirmed verdict.
+func (r *Rota) checkDomain(ctx context.Context, domain string, plan *schedule) error {
+	s := r.Service
+	interval := max(checkEvery, time.Duration(len(r.domains))*timePerDomain)
 	k, err := s.readLocalKeys(domain)
 	if err != nil {
 		return err
@@ -462,7 +449,7 @@ func (r *rota) checkNext(ctx context.Context) error {
 	var result zone.Result
 	switch {
 	case len(v.client.Resolver.Servers()) == 0: // DNS is switched off
-	case v.failed != nil && (v.Provider == "" || !r.customers):
+	case v.failed != nil && (v.Provider == "" || !r.Customers):
 		verdict = unsure
 	case v.Provider != "" || slices.ContainsFunc(v.Hosts, func(h zone.Host) bool { return len(h.Senders) > 0 }):
 		result = v.client.Check(ctx, &v.Cluster, s.buildZone(v, k))

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/zone"
@@ -129,14 +130,14 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 	w, ctx := newWorld(t), t.Context()
 	w.must(w.AddDomain(ctx, "example.net"))
 	w.must(w.AddDomain(ctx, "unused.example"))
-	m := &Monitor{Service: w.Service, Leads: func() bool { return true }}
-	r := &rota{Monitor: m, customers: true}
+	m := &Monitor{Service: w.Service}
+	r := &Rota{Monitor: m, Customers: true}
 	expect := func(want string) {
 		t.Helper()
 		m.Notify()
-		w.must(nil, m.recordMembers(ctx))
+		w.must(nil, dropResult(m.RecordMembers(ctx)))
 		for range 2 {
-			w.must(nil, errors.Join(r.checkNext(ctx), r.checkNext(ctx)))
+			w.must(nil, errors.Join(dropResult(r.CheckNext(ctx)), dropResult(r.CheckNext(ctx))))
 			for _, plan := range r.domains {
 				plan.due = time.Time{}
 			}
@@ -166,8 +167,8 @@ func TestIdleMonitor(t *testing.T) {
 	w.must(w.AddDomain(ctx, "example.net"))
 	w.publish("example.net")
 	w.Certificates = func(context.Context) (Certificates, error) { calls++; return Certificates{}, nil }
-	r := &rota{Monitor: &Monitor{Service: w.Service, Leads: func() bool { return true }}}
-	w.must(nil, r.checkNext(ctx))
+	r := &Rota{Monitor: &Monitor{Service: w.Service}}
+	w.must(nil, dropResult(r.CheckNext(ctx)))
 	calls = 0
 	if w.must(nil, r.refresh(ctx)); calls > 0 {
 		t.Error("read the certificates although nothing has changed")
@@ -287,3 +288,5 @@ func TestStolenKeys(t *testing.T) {
 	w.publish(domain)
 	expect("[]")
 }
+
+func dropResult(_ job.Result, err error) error { return err }

@@ -11,6 +11,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -213,6 +214,7 @@ func (s *Broadcasts) FinishBroadcast(ctx context.Context, id string) (accounts i
 		return nil
 	}
 	for more {
+		job.ReportProgress(ctx)
 		ctx, cancel := context.WithTimeout(ctx, addTimeout)
 		err := commit.ChangeRecord(ctx, s.Commit, RecordBroadcasts, func(all *[]BroadcastProgress) error {
 			return deliverNext(ctx, *all)

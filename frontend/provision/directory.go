@@ -211,8 +211,8 @@ func (s *Directory) BeginAudit(ctx context.Context, id mailstore.AccountID, verb
 	return ctx
 }
 
-// IsInterruption reports whether the work for other accounts would fail too.
-func IsInterruption(ctx context.Context, err error) bool {
+// isInterruption reports whether an error passes by itself, so that the work should be repeated.
+func isInterruption(ctx context.Context, err error) bool {
 	if ctx.Err() != nil {
 		return true
 	}

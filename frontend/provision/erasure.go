@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -95,23 +96,17 @@ func (s *Closures) AnnounceClosures(ctx context.Context, now Situation, closed [
 	slices.SortFunc(closed, func(a, b ClosedAccount) int {
 		return strings.Compare(a.Info.Addresses[0], b.Info.Addresses[0])
 	})
-	var failures []error
+	accounts := job.NewBatch(ctx, "account", time.Minute)
 	for batch := range slices.Chunk(closed, maxReported) {
 		err := s.reportClosures(ctx, now, batch)
 		if err != nil {
 			return fmt.Errorf("announce erasures to the operator: %w", err)
 		}
 		for _, a := range batch {
-			err := s.announceClosure(ctx, now, a)
-			if IsInterruption(ctx, err) {
-				return errors.Join(err, ctx.Err())
-			}
-			if err != nil {
-				failures = append(failures, fmt.Errorf("account %v: %w", a.Info.ID, err))
-			}
+			accounts.Do(a.Info.ID, func(ctx context.Context) error { return s.announceClosure(ctx, now, a) })
 		}
 	}
-	return errors.Join(failures...)
+	return accounts.Err()
 }
 
 // identifyAnnouncement returns a text that is the same for each attempt to announce a close, unless

@@ -185,7 +185,7 @@ func (s *Notifier) DeliverAdvice(ctx context.Context, op cluster.OpID, a *lookup
 		targets = nil
 	}
 	err = errors.Join(listErr, s.forwardNotice(ctx, op, a, &m, targets))
-	if err == nil || IsInterruption(ctx, err) {
+	if err == nil || isInterruption(ctx, err) {
 		return err
 	}
 	s.Log.Warn("could not forward a notice; it is in the user's INBOX", "account", a.ID(), "err", err)

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -304,19 +305,24 @@ func (s *SignUps) DropReservations(ctx context.Context, terms map[mailstore.Acco
 		return err
 	}
 	ended := map[mailstore.AccountID]bool{}
+	accounts := job.NewBatch(ctx, "account", 0)
 	for _, r := range all {
-		t, known := terms[r.Account]
-		isPending := t.IsPending()
-		if !known {
-			isPending, err = s.isStillPending(r)
-			if err != nil {
-				return err
+		accounts.Do(r.Account, func(context.Context) (err error) {
+			t, known := terms[r.Account]
+			isPending := t.IsPending()
+			if !known {
+				isPending, err = s.isStillPending(r)
 			}
-		}
-		if !isPending {
-			ended[r.Account] = true
-		}
+			if err == nil && !isPending {
+				ended[r.Account] = true
+			}
+			return err
+		})
 	}
+	return errors.Join(accounts.Err(), s.removeReservations(ctx, ended))
+}
+
+func (s *SignUps) removeReservations(ctx context.Context, ended map[mailstore.AccountID]bool) error {
 	if len(ended) == 0 {
 		return nil
 	}

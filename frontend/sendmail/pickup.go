@@ -19,13 +19,14 @@ import (
 
 	"filippo.io/age"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/message"
 )
 
 const (
-	pickupEvery = 5 * time.Second
+	// fileLimit bounds the work on one file.
+	fileLimit = 2 * time.Minute
 	// abandonAfter is the age at which an incomplete file is removed.
 	abandonAfter = time.Hour
 	// maxFile is the size of the largest valid file, with its arguments and encryption.
@@ -68,27 +69,9 @@ func makeDirectory(path string, mode fs.FileMode) error {
 	return os.Chmod(path, mode)
 }
 
-// Run empties the spool until ctx ends. Open must have succeeded.
-func (p *Pickup) Run(ctx context.Context) {
-	logged := ""
-	for {
-		err := p.emptySpool(ctx)
-		if err == nil {
-			logged = ""
-		} else if ctx.Err() == nil && err.Error() != logged {
-			logged = err.Error()
-			p.Log.Warn("local mail stays in the spool for now", "spool", p.Spool, "err", err)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(pickupEvery):
-		}
-	}
-}
-
-// emptySpool queues the messages of the spool. A user whose message must wait holds up no other.
-func (p *Pickup) emptySpool(ctx context.Context) error {
+// EmptySpool queues the messages of the spool. A user whose message must wait holds up no other.
+// Open must have succeeded.
+func (p *Pickup) EmptySpool(ctx context.Context) error {
 	if len(p.keys.Keys) == 0 {
 		err := p.adoptWrappedCopy(ctx)
 		if err != nil {
@@ -101,16 +84,13 @@ func (p *Pickup) emptySpool(ctx context.Context) error {
 		return err
 	}
 	waiting := map[uint32]bool{}
+	users := job.NewBatch(ctx, "uid", fileLimit)
 	for _, f := range files {
-		if waiting[f.owner] || ctx.Err() != nil {
-			continue
-		}
-		err := p.pickUpFile(ctx, f)
-		if err != nil {
-			waiting[f.owner] = true
-			failure = err
+		if !waiting[f.owner] {
+			waiting[f.owner] = !users.Do(f.owner, func(ctx context.Context) error { return p.pickUpFile(ctx, f) })
 		}
 	}
+	failure = errors.Join(failure, users.Err())
 	if failure != nil {
 		return failure
 	}
@@ -163,6 +143,9 @@ func (p *Pickup) queueKept(ctx context.Context, f keptFile, m *submission) error
 	refusal, ok := errors.AsType[*Error](err)
 	if ok && slices.Contains([]int{exUsage, exData, exNoUser}, refusal.Code) {
 		return p.Server.submitMessage(ctx, cfg, name, limit, describeRefusal(m, refusal))
+	}
+	if ok && refusal.Code == exUnavailable {
+		return job.Tolerate(err) // any user can reach the limits
 	}
 	return err
 }

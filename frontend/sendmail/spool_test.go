@@ -73,7 +73,7 @@ func TestMailIsKeptWithoutMajority(t *testing.T) {
 
 	f := keepOne(t, socket)
 	for range 3 {
-		if p.emptySpool(t.Context()) == nil {
+		if p.EmptySpool(t.Context()) == nil {
 			t.Error("the pickup reports no failure")
 		}
 	}
@@ -91,7 +91,7 @@ func TestSpoolKeyIsForgotten(t *testing.T) {
 	check(t, err)
 	check(t, os.Remove(f.path))
 	for _, opens := range []bool{true, false} {
-		check(t, p.emptySpool(t.Context()))
+		check(t, p.EmptySpool(t.Context()))
 		_, err = p.openMessage(sealed)
 		if (err == nil) != opens {
 			t.Errorf("opening a removed message gives %v; it should open: %t", err, opens)
@@ -129,14 +129,14 @@ func TestSpoolSurvivesRejoinWithoutRecord(t *testing.T) {
 // Until the node can read the cluster's record, it neither gives up kept mail nor takes more.
 func TestSpoolSurvivesRotationAndRejoin(t *testing.T) {
 	socket, p, stack := openSpool(t)
-	check(t, p.emptySpool(t.Context()))
+	check(t, p.EmptySpool(t.Context()))
 	f := keepOne(t, socket)
 	// This stands for a copy under a root key that the cluster has destroyed.
 	check(t, os.WriteFile(filepath.Join(p.Spool, rootCopyFile), []byte("unreadable"), 0o600))
 
 	stack.Unavailable(true)
 	rejoined := wipeNode(t, p)
-	err := rejoined.emptySpool(t.Context())
+	err := rejoined.EmptySpool(t.Context())
 	if !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("without a majority, the pickup reports %v", err)
 	}
@@ -214,7 +214,7 @@ func TestForgedFilesAreNotSent(t *testing.T) {
 			f := keepOne(t, socket)
 			forge(t, p, f.path)
 			// An attempt to send would fail, because the cluster has no postmaster.
-			check(t, p.emptySpool(t.Context()))
+			check(t, p.EmptySpool(t.Context()))
 			_, err := os.Stat(f.path)
 			if !errors.Is(err, os.ErrNotExist) {
 				t.Errorf("the file is not removed: %v", err)

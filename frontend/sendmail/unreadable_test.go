@@ -24,7 +24,7 @@ func TestUnreadableFilesAreBounded(t *testing.T) {
 	}
 	create(2*time.Hour, 1)
 	recent := create(time.Minute, maxKeptBytes)
-	check(t, p.emptySpool(t.Context()))
+	check(t, p.EmptySpool(t.Context()))
 	files, err := listFiles(dir)
 	check(t, err)
 	if len(files) != 1 || files[0].path != recent {

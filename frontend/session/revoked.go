@@ -4,54 +4,38 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// revokedEvery is the pause between two searches for revoked logins.
-const revokedEvery = 30 * time.Second
-
-// WatchRevoked calls KickRevoked regularly until ctx ends. The node that removes a credential ends
-// its connections at once, but it does not reach a node that is cut off at that moment.
-func (r *Registry) WatchRevoked(ctx context.Context, accounts *lookup.Reader) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(revokedEvery):
-		}
-		if err := r.KickRevoked(accounts); err != nil {
-			r.log.Warn("could not check all logins for removed passwords", "err", err)
-		}
-	}
-}
-
 // KickRevoked ends the connections whose password or app password no longer logs in, as this node
-// knows it. It goes on after an error, and returns the last one.
-func (r *Registry) KickRevoked(accounts *lookup.Reader) (err error) {
+// knows it. The node that removes a credential ends its connections at once, but it does not reach
+// a node that is cut off at that moment.
+func (r *Registry) KickRevoked(ctx context.Context, accounts *lookup.Reader) error {
 	r.mu.Lock()
 	conns := slices.Collect(maps.Values(r.conns))
 	r.mu.Unlock()
 	revoked := map[uint64]bool{}
+	logins := job.NewBatch(ctx, "account", 0)
 	for _, c := range conns {
 		id := c.identity.Load()
 		if id == nil {
 			continue
 		}
-		gone, readErr := isRevoked(accounts, id)
-		if readErr != nil {
-			err = readErr
-		} else if gone {
-			revoked[c.id] = true
-		}
+		logins.Do(id.Account, func(context.Context) error {
+			gone, err := isRevoked(accounts, id)
+			if err == nil && gone {
+				revoked[c.id] = true
+			}
+			return err
+		})
 	}
 	if len(revoked) > 0 {
 		r.Kick(func(i Info) bool { return revoked[i.ID] })
 	}
-	return err
+	return logins.Err()
 }
 
 // isRevoked reports whether the credential of a login is gone, or is a password that mail clients

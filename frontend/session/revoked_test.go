@@ -57,13 +57,13 @@ func TestRemovedAppPasswordEndsItsConnections(t *testing.T) {
 		return c
 	}
 	phone, laptop := logIn(app), logIn("secret")
-	check(r.KickRevoked(s.Lookup))
+	check(r.KickRevoked(t.Context(), s.Lookup))
 	check(phone.Ending())
 
 	login, err = s.Lookup.Credentials(a)
 	check(err)
 	check(s.Commit.RemoveAppPassword(t.Context(), a.ID(), &login.Apps[0]))
-	check(r.KickRevoked(s.Lookup))
+	check(r.KickRevoked(t.Context(), s.Lookup))
 	if phone.Ending() != ErrKicked || laptop.Ending() != nil {
 		t.Errorf("with the app password: %v; with the password: %v", phone.Ending(), laptop.Ending())
 	}
@@ -77,7 +77,7 @@ func TestRemovedAppPasswordEndsItsConnections(t *testing.T) {
 		p.AppPasswordsOnly = true
 		return nil
 	}))
-	check(r.KickRevoked(s.Lookup))
+	check(r.KickRevoked(t.Context(), s.Lookup))
 	if tablet.Ending() != nil || laptop.Ending() != ErrKicked {
 		t.Errorf("once app passwords are required: %v; with the password: %v", tablet.Ending(), laptop.Ending())
 	}

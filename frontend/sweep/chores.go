@@ -5,11 +5,9 @@ package sweep
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
-	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -27,43 +25,49 @@ type chore struct {
 	run     func(context.Context) error
 }
 
-// repeatChores does the chores that find returns, again and again while isResponsible returns true,
-// until ctx ends. find may return chores together with an error. what names the work for the log.
-func (s *Sweeper) repeatChores(ctx context.Context, what string, isResponsible func() bool, find func() ([]chore, error)) {
-	pause := minChorePause
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(pause):
-		}
-		pause = minChorePause
-		// After a restore, nothing happens by itself until the operator has opened the logins (H9).
-		if !isResponsible() || errors.Is(s.Lookup.CheckLoginsOpen(), mailstore.ErrLoginsClosed) {
-			continue
-		}
-		began := time.Now()
-		chores, findErr := find()
-		pause = min(max(minChorePause, choreShare*time.Since(began)), maxChorePause)
-		err := errors.Join(findErr, runChores(ctx, chores))
-		if err != nil && ctx.Err() == nil {
-			s.Log.Warn("could not "+what+"; will try again", "err", err)
-			pause = max(pause, sweepRetry)
-		}
-	}
+// WatchQuotas returns the leader's step that mails the users whose accounts are nearly full.
+func (s *Sweeper) WatchQuotas() job.Step {
+	quotas := &quotaWatch{Sweeper: s}
+	return func(ctx context.Context) (job.Result, error) { return s.findAndRunChores(ctx, quotas.findChores) }
 }
 
-// runChores does all chores, and returns the first error. It stops if the others would fail too.
-func runChores(ctx context.Context, chores []chore) (first error) {
-	for _, c := range chores {
-		err := c.run(ctx)
-		if provision.IsInterruption(ctx, err) {
-			return errors.Join(err, ctx.Err())
-		}
-		isErased := errors.Is(err, mailstore.ErrNoAccount)
-		if err != nil && !isErased && first == nil {
-			first = fmt.Errorf("account %v: %w", c.account, err)
-		}
+// AnnounceDeferrals is the step that mails the users whose mail this node has deferred for their quota.
+func (s *Sweeper) AnnounceDeferrals(ctx context.Context) (job.Result, error) {
+	return s.findAndRunChores(ctx, s.findDeferredAccounts)
+}
+
+// ExpireFolders is the leader's step that expunges old mail from Trash and Junk.
+func (s *Sweeper) ExpireFolders(ctx context.Context) (job.Result, error) {
+	return s.findAndRunChores(ctx, s.findExpiryChores)
+}
+
+// findAndRunChores does the chores that find returns, also if it returns an error with them.
+func (s *Sweeper) findAndRunChores(ctx context.Context, find func() ([]chore, error)) (job.Result, error) {
+	// After a restore, nothing happens by itself until the operator has opened the logins (H9).
+	if errors.Is(s.Lookup.CheckLoginsOpen(), mailstore.ErrLoginsClosed) {
+		return job.Result{Idle: true}, nil
 	}
-	return first
+	began := time.Now()
+	chores, findErr := find()
+	pause := min(max(minChorePause, choreShare*time.Since(began)), maxChorePause)
+	err := errors.Join(findErr, runChores(ctx, chores))
+	if err != nil {
+		pause = max(pause, sweepRetry)
+	}
+	return job.Result{Next: pause}, err
+}
+
+// runChores does all chores. An account that has been erased meanwhile is no failure.
+func runChores(ctx context.Context, chores []chore) error {
+	accounts := job.NewBatch(ctx, "account", itemLimit)
+	for _, c := range chores {
+		accounts.Do(c.account, func(ctx context.Context) error {
+			err := c.run(ctx)
+			if errors.Is(err, mailstore.ErrNoAccount) {
+				return nil
+			}
+			return err
+		})
+	}
+	return accounts.Err()
 }

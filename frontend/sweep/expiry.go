@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -156,25 +157,29 @@ func (s *Sweeper) findExpiryChores() ([]chore, error) {
 		}
 	}
 	var chores []chore
+	accounts := job.NewBatch(context.Background(), "account", 0) // these reads never wait
 	for id, own := range settings {
 		for _, folder := range provision.ExpiringFolders {
-			facts, err := s.readExpiryFacts(now, id, folder, plans[id], own)
-			if err != nil {
-				damage = fmt.Errorf("account %v: %w", id, err)
-				continue
-			}
-			action, _ := facts.chooseAction()
-			if action != expiryWaits {
-				chores = append(chores, chore{id, func(ctx context.Context) error { return s.expireFolder(ctx, id, folder) }})
-			}
+			accounts.Do(id, func(context.Context) error {
+				facts, err := s.readExpiryFacts(now, id, folder, plans[id], own)
+				if err != nil {
+					return err
+				}
+				action, _ := facts.chooseAction()
+				if action != expiryWaits {
+					chores = append(chores, chore{id, func(ctx context.Context) error { return s.expireFolder(ctx, id, folder) }})
+				}
+				return nil
+			})
 		}
 	}
-	return chores, damage
+	return chores, errors.Join(damage, accounts.Err())
 }
 
 // expireFolder does what is due in one folder. Any node may call it at any time.
 func (s *Sweeper) expireFolder(ctx context.Context, id mailstore.AccountID, folder provision.ExpiringFolder) error {
 	for range expiryPieces {
+		job.ReportProgress(ctx)
 		more, err := s.advanceExpiry(ctx, id, folder)
 		if err != nil || !more {
 			return err
@@ -189,7 +194,7 @@ func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, fol
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	// An outage must be counted before anything expires, and the sweep may not have run since.
-	err := s.renewHeartbeat(ctx)
+	err := s.RenewHeartbeat(ctx)
 	if err != nil {
 		return false, fmt.Errorf("renew the heartbeat: %w", err)
 	}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -36,28 +35,9 @@ func (s *Sweeper) measureHeartbeatAge(h provision.Heartbeat, now time.Time) time
 	return now.Sub(h.At)
 }
 
-// keepHeartbeat renews the heartbeat while this node leads, until ctx ends. It runs beside the
-// sweeps, because one of those may take longer than outageAfter.
-func (s *Sweeper) keepHeartbeat(ctx context.Context, leads func() bool) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(time.Minute):
-		}
-		if !leads() {
-			continue
-		}
-		err := s.renewHeartbeat(ctx)
-		if err != nil && ctx.Err() == nil {
-			s.Log.Warn("could not record that the cluster is in service; will try again", "err", err)
-		}
-	}
-}
-
-// renewHeartbeat records that the cluster works, and counts an outage if the last such record is
-// too old.
-func (s *Sweeper) renewHeartbeat(ctx context.Context) error {
+// RenewHeartbeat records that the cluster works, and counts an outage if the last such record is
+// too old. It has a job of its own, because a sweep may take longer than outageAfter.
+func (s *Sweeper) RenewHeartbeat(ctx context.Context) error {
 	now := s.Settings.FindWaitStart()
 	last, err := lookup.ReadRecord[provision.Heartbeat](s.Lookup, provision.RecordHeartbeat)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore/lookup"
@@ -77,7 +78,7 @@ func TestIdleClusterHasNoOutage(t *testing.T) {
 		s.pass(0)
 		ctx, stop := context.WithTimeout(s.ctx, 3*outageAfter)
 		defer stop()
-		s.sweeper.keepHeartbeat(ctx, func() bool { return true })
+		<-new(job.Runner).Start(ctx, job.Job{Step: job.NewStep(s.sweeper.RenewHeartbeat), Every: time.Minute})
 		s.pass(0)
 		s.ExpectStep(s.Anna, lookup.StepClosed, 1)
 	})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -140,7 +141,7 @@ type deferrals struct {
 	accounts map[mailstore.AccountID]bool
 }
 
-// NoteOverQuota reports to Run that a message for an account was deferred for its quota. It does not
+// NoteOverQuota reports to AnnounceDeferrals that a message was deferred for its quota. It does not
 // block. Such an account may be below its quota, so only the node that refused the message knows.
 func (s *Sweeper) NoteOverQuota(id mailstore.AccountID) {
 	d := &s.deferrals
@@ -161,14 +162,22 @@ func (d *deferrals) takeAccounts() map[mailstore.AccountID]bool {
 	return taken
 }
 
-// findDeferredAccounts returns the work for the accounts that NoteOverQuota has reported. If it
-// fails, the sender's next attempt reports the account again.
+// findDeferredAccounts returns the work for the accounts that NoteOverQuota has reported.
 func (s *Sweeper) findDeferredAccounts() ([]chore, error) {
 	var chores []chore
 	for id := range s.deferrals.takeAccounts() {
-		chores = append(chores, chore{id, func(ctx context.Context) error { return s.announceQuota(ctx, id, true) }})
+		chores = append(chores, chore{id, func(ctx context.Context) error { return s.announceDeferral(ctx, id) }})
 	}
 	return chores, nil
+}
+
+// announceDeferral mails a user whose account is full. If that fails, the next step tries again.
+func (s *Sweeper) announceDeferral(ctx context.Context, id mailstore.AccountID) error {
+	err := boundary.Run(boundary.Job, func() error { return s.announceQuota(ctx, id, true) })
+	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		s.NoteOverQuota(id)
+	}
+	return err
 }
 
 // quotaWatch finds the accounts that need a notice, whatever has filled them.

@@ -8,11 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
@@ -22,6 +21,9 @@ import (
 
 // callTimeout bounds one piece of work for one account.
 const callTimeout = 10 * time.Second
+
+// itemLimit is how long all work for one account or broadcast may take without progress.
+const itemLimit = 2 * time.Minute
 
 const (
 	sweepTick  = time.Second
@@ -51,6 +53,10 @@ type Sweeper struct {
 	changed   atomic.Bool // whether the directory has changed since the last sweep
 	heartbeat atomic.Pointer[knownHeartbeat]
 	deferrals deferrals
+
+	// Only Step and ForgetSchedule use these two.
+	nextSweep  time.Time
+	lastPolicy provision.Policy
 }
 
 // New returns the Sweeper for the cluster that the rules apply to.
@@ -72,52 +78,29 @@ func New(rules *provision.Rules, payments *billing.Service) *Sweeper {
 	}
 }
 
-// NoteChange reports to Run that the directory has changed. It does not block.
+// NoteChange reports to Step that the directory has changed. It does not block.
 func (s *Sweeper) NoteChange() { s.changed.Store(true) }
 
-// Run calls Sweep, while this node leads the directory, after each change and whenever something
-// is due. It also sends the notices about quotas, and lets old mail expire. It returns when ctx ends.
-func (s *Sweeper) Run(ctx context.Context, leads func() bool) {
-	var tasks sync.WaitGroup
-	defer tasks.Wait()
-	tasks.Go(func() { s.keepHeartbeat(ctx, leads) })
-	quotas := &quotaWatch{Sweeper: s}
-	onEachNode := func() bool { return true }
-	tasks.Go(func() { s.repeatChores(ctx, "mail all users whose accounts are nearly full", leads, quotas.findChores) })
-	tasks.Go(func() { s.repeatChores(ctx, "mail a user whose account is full", onEachNode, s.findDeferredAccounts) })
-	tasks.Go(func() { s.repeatChores(ctx, "expunge old mail from Trash and Junk", leads, s.findExpiryChores) })
-
-	var due time.Time
-	var last provision.Policy
-	pause := sweepTick
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(pause):
-		}
-		pause = sweepTick
-		if !leads() {
-			due = time.Time{}
-			continue
-		}
-		now, _ := s.Settings.ReadClock()
-		policy := s.Settings.ReadPolicy()
-		directoryChanged := s.changed.Swap(false)
-		policyChanged := policy.Schedule != last.Schedule || policy.UndoClose != last.UndoClose
-		if !directoryChanged && !policyChanged && now.Before(due) {
-			continue
-		}
-		began := time.Now()
-		var err error
-		due, err = s.Sweep(ctx)
-		if err != nil && ctx.Err() == nil {
-			s.Log.Warn("could not bring all accounts up to date with their terms; will try again", "err", err)
-		}
-		last = policy
-		pause = min(max(sweepTick, sweepShare*time.Since(began)), time.Minute)
+// Step calls Sweep after each change and whenever something is due. It is for the directory's leader,
+// and must not run beside itself.
+func (s *Sweeper) Step(ctx context.Context) (job.Result, error) {
+	now, _ := s.Settings.ReadClock()
+	policy := s.Settings.ReadPolicy()
+	directoryChanged := s.changed.Swap(false)
+	policyChanged := policy.Schedule != s.lastPolicy.Schedule || policy.UndoClose != s.lastPolicy.UndoClose
+	if !directoryChanged && !policyChanged && now.Before(s.nextSweep) {
+		return job.Result{Idle: true}, nil
 	}
+	began := time.Now()
+	s.ForgetSchedule() // a sweep that panics is repeated
+	due, err := s.Sweep(ctx)
+	s.nextSweep = due
+	s.lastPolicy = policy
+	return job.Result{Next: min(max(sweepTick, sweepShare*time.Since(began)), time.Minute)}, err
 }
+
+// ForgetSchedule makes the next Step sweep.
+func (s *Sweeper) ForgetSchedule() { s.nextSweep = time.Time{} }
 
 // Sweep does the work that is due for all accounts: changed plans, steps of non-payment, erasures,
 // the mails that announce both, and interrupted broadcasts. It returns when to call it again. Any
@@ -129,7 +112,7 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	if err != nil {
 		return retry, err
 	}
-	err = s.renewHeartbeat(ctx)
+	err = s.RenewHeartbeat(ctx)
 	if err != nil {
 		return retry, fmt.Errorf("renew the heartbeat: %w", err)
 	}
@@ -152,15 +135,13 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	w := &sweep{Sweeper: s, now: now, plans: plans, due: now.Time.Add(sweepEvery)}
 	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr, termsErr))
 	w.recordResult(time.Time{}, s.SignUps.DropReservations(ctx, all))
+	accounts := job.NewBatch(ctx, "account", itemLimit)
 	for id, t := range all {
-		at, err := w.sweepAccount(ctx, id, t)
-		if provision.IsInterruption(ctx, err) {
-			return retry, errors.Join(err, ctx.Err())
-		}
-		if err != nil {
-			err = fmt.Errorf("account %v: %w", id, err)
-		}
-		w.recordResult(at, err)
+		accounts.Do(id, func(ctx context.Context) error { return w.sweepAccount(ctx, id, t) })
+	}
+	w.recordResult(time.Time{}, accounts.Err())
+	if ctx.Err() != nil {
+		return retry, w.err
 	}
 	if len(w.unannounced) > 0 {
 		w.recordResult(now.Time, s.Closures.AnnounceClosures(ctx, now, w.unannounced))
@@ -180,36 +161,45 @@ type sweep struct {
 	plans       lookup.Plans
 	unannounced []provision.ClosedAccount
 	due         time.Time // of the next sweep
-	err         error     // the first failure
+	err         error     // of all parts
 }
 
-// recordResult notes the outcome of one piece of work. at is when to look at it again, or zero.
+// recordResult notes the outcome of one part of the sweep. at is when to look at it again, or zero.
 func (w *sweep) recordResult(at time.Time, err error) {
+	w.err = errors.Join(w.err, w.scheduleNext(at, err))
+}
+
+// scheduleNext notes when to look at a piece of work again: at, unless that is zero, or soon after
+// an error. It returns err.
+func (w *sweep) scheduleNext(at time.Time, err error) error {
 	if err != nil {
 		at = w.now.Time.Add(sweepRetry)
-	}
-	if w.err == nil {
-		w.err = err
 	}
 	if !at.IsZero() && at.Before(w.due) {
 		w.due = at
 	}
+	return err
 }
 
-// sweepAccount does what the terms t show to be due, each after reading them again. It returns when
-// to look again, or zero.
-func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t lookup.Terms) (due time.Time, err error) {
+// sweepAccount does what the terms t show to be due, each after reading them again.
+func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	plan, ok := w.plans[t.Plan]
 	if ok && t.Copied != provision.ListCopied(plan) {
 		err := w.Plans.ApplyPlan(ctx, id, t)
 		if err != nil {
-			return time.Time{}, err
+			return err
 		}
 	}
-	w.recordResult(w.Preservations.SweepPreservation(ctx, w.now, id, t))
-	w.recordResult(w.Terms.EndFormerUndelete(ctx, w.now, id, t.FormerUndelete))
+	preservationErr := w.scheduleNext(w.Preservations.SweepPreservation(ctx, w.now, id, t))
+	undeleteErr := w.scheduleNext(w.Terms.EndFormerUndelete(ctx, w.now, id, t.FormerUndelete))
+	stepErr := w.scheduleNext(w.takeNextStep(ctx, id, t))
+	return errors.Join(preservationErr, undeleteErr, stepErr)
+}
+
+// takeNextStep advances an account that is unpaid or closed. It returns when to look again, or zero.
+func (w *sweep) takeNextStep(ctx context.Context, id mailstore.AccountID, t lookup.Terms) (due time.Time, err error) {
 	if t.Closure.By == "" {
 		return w.Terms.SweepUnpaid(ctx, w.now, id, t)
 	}
@@ -233,7 +223,8 @@ func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t look
 
 // continueBroadcasts finishes the broadcasts that their senders have abandoned.
 func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []provision.BroadcastProgress) {
-	for _, b := range broadcasts {
+	batch := job.NewBatch(ctx, "broadcast", itemLimit)
+	for i, b := range broadcasts {
 		if !b.IsRunning() {
 			continue
 		}
@@ -242,7 +233,10 @@ func (w *sweep) continueBroadcasts(ctx context.Context, broadcasts []provision.B
 			w.recordResult(abandoned, nil)
 			continue
 		}
-		_, err := w.Broadcasts.FinishBroadcast(ctx, b.ID)
-		w.recordResult(time.Time{}, err)
+		batch.Do(i, func(ctx context.Context) error {
+			_, err := w.Broadcasts.FinishBroadcast(ctx, b.ID)
+			return err
+		})
 	}
+	w.recordResult(time.Time{}, batch.Err())
 }

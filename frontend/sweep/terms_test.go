@@ -111,7 +111,7 @@ func TestNoticeIsStoredOnceDespiteQuota(t *testing.T) {
 	s.Is(s.Mailboxes.SetTimeZone(s.ctx, s.Anna, "Asia/Kathmandu"), nil)
 	s.Is(s.Commit.SetQuota(s.ctx, s.Anna, 1, 0), nil)
 	s.SetTerms(anna, provision.TermsChange{PaidUntil: s.formatDate(0)})
-	s.Is(s.sweeper.renewHeartbeat(s.ctx), nil)
+	s.Is(s.sweeper.RenewHeartbeat(s.ctx), nil)
 	s.FailOnce(2) // the step is committed and the mail stored, but that is not recorded
 	s.Is(dropValue(s.sweeper.Sweep(s.ctx)), cluster.ErrUnavailable)
 	s.ExpectStep(s.Anna, lookup.StepReminder, 1)

@@ -15,6 +15,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -56,7 +58,11 @@ type Config struct {
 // *Recorder records nothing.
 type Recorder struct {
 	cfg  Config
-	wake chan struct{}
+	wake job.Signal
+
+	// Only Step uses these two.
+	pace     *rate.Limiter
+	dropsDue time.Time // when the dropped events are counted; zero if there are none
 
 	// committing is a lock that can be waited for with a context. It guards the batch, which is
 	// repeated under its operation id until it is stored.
@@ -68,6 +74,7 @@ type Recorder struct {
 	waiting  []commit.Traced
 	mirrors  map[mailstore.AccountID]int // among waiting
 	dropped  uint64                      // and not yet counted in an event
+	refusal  error                       // why the last batch was dropped, or nil
 	bucket   *rate.Limiter
 	hour     time.Time // of the counters
 	accounts map[mailstore.AccountID]int
@@ -80,11 +87,12 @@ type source struct {
 	network string
 }
 
-// New returns a Recorder, and answers the calls of other nodes. Run commits its events.
+// New returns a Recorder, and answers the calls of other nodes. Step commits its events.
 func New(cfg Config) *Recorder {
 	r := &Recorder{
 		cfg:        cfg,
-		wake:       make(chan struct{}, 1),
+		wake:       job.NewSignal(),
+		pace:       rate.NewLimiter(1, 5),
 		committing: make(chan struct{}, 1),
 		bucket:     rate.NewLimiter(1, bucketSize),
 		mirrors:    map[mailstore.AccountID]int{},
@@ -124,10 +132,7 @@ func (r *Recorder) Record(e commit.Traced, network string) {
 		r.dropped++
 	}
 	r.mu.Unlock()
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	r.wake.Send()
 }
 
 // findAccount returns the account that gets the mail of an address, or 0.
@@ -188,36 +193,29 @@ func countUse[K comparable](counts map[K]int, key K) int {
 	return counts[key]
 }
 
-// Run commits events until ctx ends: a few at once, and then one batch per second. Call Flush
-// afterwards.
-func (r *Recorder) Run(ctx context.Context) {
-	pace := rate.NewLimiter(1, 5)
-	var countDrops, retry <-chan time.Time
-	for {
-		withDrops := false
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.wake:
-		case <-retry:
-		case <-countDrops:
-			countDrops = nil
-			withDrops = true
-		}
-		if pace.Wait(ctx) != nil {
-			return
-		}
-		retry = nil
-		if err := r.Flush(ctx, withDrops); err != nil {
-			r.cfg.Log.Debug("trace: events wait for a majority", "err", err)
-			retry = time.After(time.Second)
-		}
-		r.mu.Lock()
-		if r.dropped > 0 && countDrops == nil {
-			countDrops = time.After(dropsEvery)
-		}
-		r.mu.Unlock()
+// Wakeups returns the channel that signals work for Step.
+func (r *Recorder) Wakeups() <-chan struct{} { return r.wake }
+
+// Step commits the waiting events: a few at once, and then one batch per second. Call Flush after
+// the last step.
+func (r *Recorder) Step(ctx context.Context) (job.Result, error) {
+	if err := r.pace.Wait(ctx); err != nil {
+		return job.Result{}, err
 	}
+	withDrops := !r.dropsDue.IsZero() && !time.Now().Before(r.dropsDue)
+	if err := r.Flush(ctx, withDrops); err != nil {
+		return job.Result{}, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.dropped == 0 {
+		r.dropsDue = time.Time{}
+		return job.Result{}, nil
+	}
+	if withDrops || r.dropsDue.IsZero() {
+		r.dropsDue = time.Now().Add(dropsEvery)
+	}
+	return job.Result{Next: max(time.Until(r.dropsDue), time.Second)}, r.refusal
 }
 
 // Flush commits the events of this node. withDrops adds one that counts those that were dropped.
@@ -253,15 +251,16 @@ func (r *Recorder) commitBatch(ctx context.Context) error {
 	if len(r.batch) == 0 {
 		return nil
 	}
-	err := r.cfg.Commit.AddTrace(ctx, r.op, r.batch)
+	err := boundary.Run(boundary.Job, func() error { return r.cfg.Commit.AddTrace(ctx, r.op, r.batch) })
 	if errors.Is(err, cluster.ErrUnavailable) {
 		return err
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.refusal = err
 	if err != nil { // a retry would fail too, and hold up all later events
-		r.cfg.Log.Warn("trace: events were dropped", "events", len(r.batch), "err", err)
-		r.mu.Lock()
 		r.dropped += uint64(len(r.batch))
-		r.mu.Unlock()
+		r.wake.Send() // Step reports it
 	}
 	r.batch = nil
 	return nil

@@ -343,8 +343,7 @@ func (s *Store) wakeFill() {
 func (s *Store) fillLoop(ctx context.Context) {
 	slots := make(chan struct{}, backfillGroups)
 	var wg sync.WaitGroup
-	defer wg.Wait()
-	for {
+	for ctx.Err() == nil {
 		for _, g := range s.sortedGroups() {
 			if s.opts.Peers == nil || !g.claimFill() {
 				continue
@@ -353,7 +352,7 @@ func (s *Store) fillLoop(ctx context.Context) {
 			case slots <- struct{}{}:
 			case <-ctx.Done():
 				g.releaseFill()
-				return
+				continue
 			}
 			wg.Go(func() {
 				defer func() {
@@ -365,11 +364,11 @@ func (s *Store) fillLoop(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-			return
 		case <-cluster.Tick(backfillRest):
 		case <-s.fillKick:
 		}
 	}
+	wg.Wait() // not deferred, because that would hold back a panic
 }
 
 func (g *group) claimFill() bool {

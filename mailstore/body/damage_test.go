@@ -55,7 +55,7 @@ func TestScrub(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { n[0].Run(ctx) })
+		wg.Go(func() { n[0].runWithJobs(ctx) })
 		waitBubble(t, "the bodies to heal", func() bool { return n[0].Complete(1) })
 		stop()
 		wg.Wait()

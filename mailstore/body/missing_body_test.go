@@ -70,7 +70,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 				}
 				ctx, stop := context.WithCancel(t.Context())
 				var wg sync.WaitGroup
-				wg.Go(func() { n[0].Run(ctx) })
+				wg.Go(func() { n[0].runWithJobs(ctx) })
 				waitBubble(t, "the bodies to heal", func() bool { return n[0].Complete(1) })
 				stop()
 				wg.Wait()
@@ -113,7 +113,7 @@ func TestReplayedEntryWithoutItsBody(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { n[2].Run(ctx) })
+		wg.Go(func() { n[2].runWithJobs(ctx) })
 		waitBubble(t, "the backfill", func() bool { return n[2].Complete(1) })
 		stop()
 		wg.Wait()

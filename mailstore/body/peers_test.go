@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 )
 
 // fakeNet joins the stores of one test by function calls.
@@ -435,7 +436,7 @@ func TestBackfillOfAnEmptyNode(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { n[2].Run(ctx) })
+		wg.Go(func() { n[2].runWithJobs(ctx) })
 		waitBubble(t, "the backfill", func() bool { return n[2].Complete(1) })
 		for _, r := range refs {
 			if err := readBody(n[2].Store, 1, r.ID); err != nil {
@@ -490,7 +491,7 @@ func TestBackfillQueueIsBounded(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { n[2].Run(ctx) })
+		wg.Go(func() { n[2].runWithJobs(ctx) })
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if n[2].Complete(1) {
@@ -526,7 +527,7 @@ func TestReportsReachTheLeader(t *testing.T) {
 	bubble(t, tune, func(t *testing.T, net *fakeNet, n []*node) {
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { n[0].Run(ctx) })
+		wg.Go(func() { n[0].runWithJobs(ctx) })
 		data, ref := randBody(seeded(37), 10)
 		if err := n[0].Distribute(ctx, 1, ref.ID, data, others(n[0])).Wait(ctx, 2); err != nil {
 			t.Fatal(err)
@@ -548,4 +549,12 @@ func TestReportsReachTheLeader(t *testing.T) {
 		stop()
 		wg.Wait()
 	})
+}
+
+// runWithJobs does all background work of a store until ctx ends.
+func (s *Store) runWithJobs(ctx context.Context) {
+	runner := job.Runner{Log: s.log}
+	done := runner.Start(ctx, job.Job{Step: s.ReclaimAll, Wake: s.Wakeups()}, job.Job{Step: s.AskReports})
+	s.Run(ctx)
+	<-done
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -283,6 +284,7 @@ const paceBurst = 256 << 10
 
 // waitBytes waits until pace allows n bytes. A nil pace sets no limit.
 func waitBytes(ctx context.Context, pace *rate.Limiter, n int) error {
+	job.ReportProgress(ctx)
 	for ; pace != nil && n > 0; n -= paceBurst {
 		if err := pace.WaitN(ctx, min(n, paceBurst)); err != nil {
 			return err

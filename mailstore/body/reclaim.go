@@ -69,7 +69,7 @@ type Reclaimed struct {
 // Options.EraseAfter, and rewrites segments that are mostly dead, hold a damaged
 // record, or cannot be erased in place. It keeps to Options.ReclaimRate, unless
 // rewriting all groups would then take over half of Options.EraseAfter. It does
-// nothing before Reconcile, and may be called at any time; Run calls it.
+// nothing before Reconcile, and may be called at any time; ReclaimAll calls it.
 func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, error) {
 	var done Reclaimed
 	g := s.findGroup(group)

@@ -6,12 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -19,29 +20,33 @@ import (
 // sooner.
 const reclaimEvery = time.Minute
 
-// Run backfills, reclaims and asks members for their free space until ctx ends
-// or the store is closed, which waits for it. Scrub is for the caller to call.
+// reclaimLimit is how long the pass over one group may take without progress. It may verify the state.
+const reclaimLimit = time.Hour
+
+// Run backfills until ctx ends or the store is closed, which waits for it. The caller also calls
+// ReclaimAll, AskReports and Scrub regularly.
 func (s *Store) Run(ctx context.Context) {
-	done := make(chan struct{})
-	started := s.spawn(func() {
-		defer close(done)
-		s.run(ctx)
-	})
-	if started {
-		<-done
-	}
+	ctx, end := s.beginWork(ctx)
+	defer end()
+	s.fillLoop(ctx)
 }
 
-func (s *Store) run(ctx context.Context) {
+// beginWork returns a context that also ends when the store is closed. Close waits for the call of end.
+func (s *Store) beginWork(ctx context.Context) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.closed {
+		cancel()
+		return ctx, cancel
+	}
+	s.workers.Add(1)
 	stop := context.AfterFunc(s.ctx, cancel)
-	defer stop()
-	var wg sync.WaitGroup
-	wg.Go(func() { s.fillLoop(ctx) })
-	wg.Go(func() { s.runPeriodically(ctx, s.reclaimPause, s.deadlineKick, s.reclaimAll) })
-	wg.Go(func() { s.runPeriodically(ctx, func() time.Duration { return reportEvery }, nil, s.askReports) })
-	wg.Wait()
+	return ctx, func() {
+		stop()
+		cancel()
+		s.workers.Done()
+	}
 }
 
 // reclaimPause returns the pause between two passes of Reclaim.
@@ -49,55 +54,62 @@ func (s *Store) reclaimPause() time.Duration {
 	return min(reclaimEvery, max(s.erasureDelay()/16, time.Second))
 }
 
-// runPeriodically calls f until ctx ends. It asks for the period again after a signal on changed.
-func (s *Store) runPeriodically(
-	ctx context.Context, every func() time.Duration, changed <-chan struct{}, f func(context.Context),
-) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-changed:
-		case <-cluster.Tick(every()):
-			f(ctx)
-		}
-	}
-}
+// Wakeups returns the channel that signals a new deadline for ReclaimAll.
+func (s *Store) Wakeups() <-chan struct{} { return s.deadlineKick }
 
 // SetDeadlines replaces Options.EraseAfter and Options.OrphanAfter.
 func (s *Store) SetDeadlines(eraseAfter, orphanAfter time.Duration) {
 	s.orphanAfter.Store(int64(orphanAfter))
 	if s.eraseAfter.Swap(int64(eraseAfter)) != int64(eraseAfter) {
-		select {
-		case s.deadlineKick <- struct{}{}:
-		default:
-		}
+		s.deadlineKick.Send()
 	}
 }
 
 func (s *Store) erasureDelay() time.Duration { return time.Duration(s.eraseAfter.Load()) }
 func (s *Store) orphanDelay() time.Duration  { return time.Duration(s.orphanAfter.Load()) }
 
-func (s *Store) reclaimAll(ctx context.Context) {
-	for _, g := range s.sortedGroups() {
-		done, err := s.Reclaim(ctx, g.id)
-		if err != nil && ctx.Err() == nil {
-			s.log.Warn("reclaim stopped", "group", g.id, "err", err)
-		}
-		if done.Segments > 0 || done.Erased > 0 {
-			s.log.Info("reclaimed",
-				"group", g.id, "bodies", done.Freed, "segments", done.Segments, "erased_in_place", done.Erased, "bytes", done.Bytes)
-		}
+// ReclaimAll is the step that calls Reclaim for each group. Its first call only begins the pause,
+// which leaves the disk to a node that is starting.
+func (s *Store) ReclaimAll(ctx context.Context) (job.Result, error) {
+	if !s.reclaimBegun.Swap(true) {
+		return job.Result{Idle: true, Next: s.reclaimPause()}, nil
 	}
+	ctx, end := s.beginWork(ctx)
+	defer end()
+	groups := job.NewBatch(ctx, "group", reclaimLimit)
+	for _, g := range s.sortedGroups() {
+		groups.Do(g.id, g.reclaimOrStop)
+	}
+	return job.Result{Next: s.reclaimPause()}, groups.Err()
 }
 
-// askReports requests disk reports from members that have not sent one recently.
-func (s *Store) askReports(ctx context.Context) {
-	if s.opts.Peers == nil {
-		return
+// reclaimOrStop makes one pass of Reclaim. A panic ends the node: the table of bodies may be locked
+// or half changed, and a later pass could erase mail by it.
+func (g *group) reclaimOrStop(ctx context.Context) (err error) {
+	var done Reclaimed
+	panicked := boundary.Contain(boundary.Job, func() { done, err = g.s.Reclaim(ctx, g.id) })
+	if panicked {
+		err = errors.New("a panic has interrupted the erasure of bodies")
+		g.s.opts.Fatal(err)
+		return err
+	}
+	if done.Segments > 0 || done.Erased > 0 {
+		g.s.log.Info("reclaimed",
+			"group", g.id, "bodies", done.Freed, "segments", done.Segments, "erased_in_place", done.Erased, "bytes", done.Bytes)
+	}
+	return err
+}
+
+// AskReports is the step that requests disk reports from members that have not sent one recently. A
+// member that does not answer is no failure of this node.
+func (s *Store) AskReports(ctx context.Context) (job.Result, error) {
+	ctx, end := s.beginWork(ctx)
+	defer end()
+	if s.opts.Peers == nil || ctx.Err() != nil {
+		return job.Result{Idle: true}, nil
 	}
 	asked := make(map[cluster.NodeID]bool)
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for _, g := range s.sortedGroups() {
 		for _, m := range s.opts.Members(g.id) {
 			if asked[m] || m == s.opts.Peers.Self() || s.space.recent(m) {
@@ -114,6 +126,7 @@ func (s *Store) askReports(ctx context.Context) {
 		}
 	}
 	wg.Wait()
+	return job.Result{Next: reportEvery}, nil
 }
 
 func (sp *space) recent(m cluster.NodeID) bool {

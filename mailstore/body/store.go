@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/journal"
 )
 
@@ -137,7 +138,8 @@ type Store struct {
 	log     *slog.Logger
 	// eraseAfter and orphanAfter begin as in opts.
 	eraseAfter, orphanAfter atomic.Int64
-	deadlineKick            chan struct{}
+	deadlineKick            job.Signal
+	reclaimBegun            atomic.Bool
 
 	mu     sync.RWMutex
 	groups map[cluster.GroupID]*group
@@ -178,9 +180,10 @@ func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, erro
 		groups:       make(map[cluster.GroupID]*group),
 		queued:       semaphore.NewWeighted(opts.MaxQueued),
 		fillKick:     make(chan struct{}, 1),
-		deadlineKick: make(chan struct{}, 1),
+		deadlineKick: job.NewSignal(),
 	}
-	s.SetDeadlines(opts.EraseAfter, opts.OrphanAfter)
+	s.eraseAfter.Store(int64(opts.EraseAfter))
+	s.orphanAfter.Store(int64(opts.OrphanAfter))
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.files.init(fs, opts.MaxFiles)
 	s.space.init(s)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
@@ -438,10 +439,10 @@ func needsPurge(t testing.TB, m *state.Mail) bool {
 // runDriver runs a driver until the returned function is called.
 func runDriver(s *storetest.Stack) (stop func()) {
 	c, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
 	d := s.Commit.NewDriver()
-	d.Every, d.PurgePause = time.Hour, time.Millisecond // by Wake alone
-	go func() { d.Run(c); close(done) }()
+	done := new(job.Runner).Start(c, // by Wake alone
+		job.Job{Step: d.AdvanceGroups, Wake: d.GroupWakeups()},
+		job.Job{Step: d.ScanAccounts, Wake: d.AccountWakeups()})
 	return func() { cancel(); <-done }
 }
 

@@ -7,41 +7,34 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state"
 )
 
 // Driver completes work that takes more than one command: handoffs, purges and account
-// changes that span two groups. Run one on every node. It works for the groups that
+// changes that span two groups. Every node runs its steps as jobs. It works for the groups that
 // this node leads, and it resumes an earlier leader's work because it relies only on
 // the state.
 type Driver struct {
 	writer *Writer
-	// Every is the interval at which the state is polled for work. Default: 2 s.
-	Every time.Duration
-	// AuditEvery is the time between two comparisons of every account in the
-	// directory with its mail group. Default: 10 min.
-	AuditEvery time.Duration
-	// PurgePause is the time between two Purge commands, so that a big purge
-	// leaves the group to its users. Default: 20 ms.
-	PurgePause time.Duration
 
-	led     map[cluster.GroupID]bool // what this node led at the last look
-	audited time.Time                // when every account was compared last
-	scanned time.Time                // when the accounts were looked through last
-	seen    uint64                   // index of the directory that had nothing left to do
+	// Only ScanAccounts uses these fields.
+	unfinished bool      // the last scan did not succeed
+	audited    time.Time // when every account was compared last
+	scanned    time.Time // when the accounts were looked through last
+	seen       uint64    // index of the directory that had nothing left to do
 
+	// Only AdvanceGroups uses these fields.
 	clocks         map[cluster.GroupID]groupClock // see isUndeleteDue
 	expiredNothing time.Time                      // when the clock was ahead of a trace's expiry
-
-	resealing atomic.Bool // mail is being sealed again after a theft
 }
 
 const (
@@ -53,58 +46,66 @@ const (
 	// scanEvery is the interval between scans of the accounts for pending changes,
 	// unless the driver is woken.
 	scanEvery = 15 * time.Second
+	// auditEvery is the time between two comparisons of every account with its mail group.
+	auditEvery = 10 * time.Minute
+	// purgePause is the time between two Purge commands, so that a big purge leaves the group to its users.
+	purgePause = 20 * time.Millisecond
+	// accountLimit and groupLimit bound the time that the work for one account or group may take
+	// without progress. A handoff may have to carry a large message.
+	accountLimit = time.Minute
+	groupLimit   = 20 * time.Minute
 )
 
 // NewDriver returns a driver for the Writer.
-func (w *Writer) NewDriver() *Driver {
-	return &Driver{writer: w, Every: 2 * time.Second, AuditEvery: 10 * time.Minute, PurgePause: 20 * time.Millisecond}
-}
+func (w *Writer) NewDriver() *Driver { return &Driver{writer: w} }
 
 // Wake notifies the node's driver of possible work.
 func (w *Writer) Wake() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	w.scanWanted.Store(true)
+	w.wakeGroups.Send()
+	w.wakeAccounts.Send()
 }
 
-// Run works until ctx ends.
-func (r *Driver) Run(ctx context.Context) {
-	woken := false
-	for {
-		var ready <-chan time.Time
-		if r.runRound(ctx, woken) {
-			ready = time.After(r.PurgePause)
-		}
-		woken = false
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(r.Every):
-		case <-ready:
-		case <-r.writer.wake:
-			woken = true
-		}
+// GroupWakeups returns the channel that signals work for AdvanceGroups.
+func (r *Driver) GroupWakeups() <-chan struct{} { return r.writer.wakeGroups }
+
+// AccountWakeups returns the channel that signals work for ScanAccounts.
+func (r *Driver) AccountWakeups() <-chan struct{} { return r.writer.wakeAccounts }
+
+// Step calls each step once, for a caller that runs no jobs, and reports whether more work remains.
+func (r *Driver) Step(ctx context.Context) (more bool) {
+	result, err := r.AdvanceGroups(ctx)
+	if r.isLeader(cluster.Directory) {
+		r.writer.scanWanted.Store(true)
+		_, scanErr := r.ScanAccounts(ctx)
+		err = errors.Join(err, scanErr, r.ResealAfterTheft(ctx))
+	} else {
+		r.ForgetScans()
 	}
+	if caught, ok := errors.AsType[*boundary.Panic](err); ok {
+		panic(caught)
+	}
+	if err != nil {
+		r.writer.cfg.Logger.Warn("pending work failed", "err", err)
+	}
+	return result.Next != 0 && ctx.Err() == nil
 }
 
-// Step does one round of work for the groups that this node leads and reports whether
-// more remains. It must not run concurrently with itself or Run.
-func (r *Driver) Step(ctx context.Context) (more bool) { return r.runRound(ctx, true) }
-
-// runRound is Step. Unless woken is set, it looks through the accounts only when that is due.
-func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
-	if r.led == nil {
-		r.led = map[cluster.GroupID]bool{}
-	}
+// AdvanceGroups is the step that delivers handoffs and removes old rows in the groups that this node leads.
+func (r *Driver) AdvanceGroups(ctx context.Context) (job.Result, error) {
+	var result job.Result
+	groups := job.NewBatch(ctx, "group", groupLimit)
 	run := func(what string, id cluster.GroupID, work func(context.Context, cluster.GroupID) (bool, error)) {
-		again, err := work(ctx, id)
-		if err != nil {
-			r.logFailure(what, id, err)
-		}
-		if again {
-			more = true
-		}
+		groups.Do(id, func(ctx context.Context) error {
+			more, err := work(ctx, id)
+			if more {
+				result.Next = purgePause
+			}
+			if err != nil {
+				return fmt.Errorf("%s: %w", what, err)
+			}
+			return nil
+		})
 	}
 
 	for _, id := range r.writer.cfg.Groups.Mail() {
@@ -114,51 +115,43 @@ func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 			run("trace", id, r.expireTrace)
 		}
 	}
-	wasLeader := r.led[cluster.Directory]
 	if r.isLeader(cluster.Directory) {
 		run("purge", cluster.Directory, r.purgeBatch)
-		r.scanAccounts(ctx, wasLeader, woken)
 	}
-	return more && ctx.Err() == nil
+	return result, groups.Err()
 }
 
-// scanAccounts finishes interrupted changes of accounts, if a scan is due. A new leader of the
-// directory compares every account with its mail group, and does so again every AuditEvery.
-func (r *Driver) scanAccounts(ctx context.Context, wasLeader, woken bool) {
+// ScanAccounts is the step of the directory's leader that finishes interrupted changes of accounts.
+// A new leader compares every account with its mail group, and does so again every auditEvery.
+func (r *Driver) ScanAccounts(ctx context.Context) (job.Result, error) {
 	now := r.writer.cfg.Now()
 	index := r.writer.cfg.Directory.LastChange()
-	auditDue := !wasLeader || now.Sub(r.audited) >= r.AuditEvery
+	woken := r.writer.scanWanted.Swap(false)
+	auditDue := now.Sub(r.audited) >= auditEvery
 	scanDue := index != r.seen && now.Sub(r.scanned) >= scanEvery
-	if !auditDue && !scanDue && !woken {
-		return
+	if !auditDue && !scanDue && !woken && !r.unfinished {
+		return job.Result{Idle: true}, nil
 	}
 
 	r.scanned = now
-	pendingErr := r.finishPendingChanges(ctx, auditDue)
-	resealErr := r.resealAfterTheft()
-	if err := errors.Join(pendingErr, resealErr); err != nil {
-		r.logFailure("accounts", cluster.Directory, err)
-		r.seen = 0
-		return
+	r.unfinished = true
+	if err := r.finishPendingChanges(ctx, auditDue); err != nil {
+		return job.Result{}, err
 	}
+	r.unfinished = false
 	r.seen = index
 	if auditDue {
 		r.audited = now
 	}
+	return job.Result{}, nil
 }
 
-// isLeader reports whether this node leads a group, and remembers the answer in r.led.
+// ForgetScans is called when this node no longer leads the directory.
+func (r *Driver) ForgetScans() { r.audited = time.Time{} }
+
 func (r *Driver) isLeader(id cluster.GroupID) bool {
 	g, ok := r.writer.cfg.Groups.Group(id)
-	leads := ok && g.IsLeader()
-	r.led[id] = leads
-	return leads
-}
-
-func (r *Driver) logFailure(what string, id cluster.GroupID, err error) {
-	if !errors.Is(err, context.Canceled) {
-		r.writer.cfg.Logger.Warn("background work failed and will be retried", "work", what, "group", id, "err", err)
-	}
+	return ok && g.IsLeader()
 }
 
 // retryHandoffs repeats the deliveries that the group keeps for others and reports
@@ -203,7 +196,8 @@ func (r *Driver) deliverHandoffs(
 	work.SetLimit(maxParallelHandoffs)
 	for i := range rows {
 		h := &rows[i]
-		work.Go(func() error {
+		deliver := func() error {
+			job.ReportProgress(ctx)
 			mu.Lock()
 			waits := isUnreachable(h, silent)
 			mu.Unlock()
@@ -221,7 +215,8 @@ func (r *Driver) deliverHandoffs(
 				done++
 			}
 			return nil
-		})
+		}
+		work.Go(func() error { return boundary.Run(boundary.Job, deliver) })
 	}
 	err = work.Wait()
 	return done, err

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
@@ -233,9 +234,8 @@ func (w *Writer) resealWith(ctx context.Context, id mailstore.AccountID, k *keyr
 func (w *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err error) {
 	var after mailstore.ContentID
 	for {
-		v := a.Read()
-		items, err := v.Stale(after, resealAtOnce, resealOctets)
-		v.Close()
+		job.ReportProgress(ctx)
+		items, err := listStale(a, after)
 		if err != nil {
 			return n, err
 		}
@@ -266,6 +266,13 @@ func (w *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err 
 		n += int(res.Version)
 		after = items[len(items)-1].ID
 	}
+}
+
+// listStale returns the next messages to reseal.
+func listStale(a *lookup.Account, after mailstore.ContentID) ([]lookup.SealedContent, error) {
+	v := a.Read()
+	defer v.Close()
+	return v.Stale(after, resealAtOnce, resealOctets)
 }
 
 // Tidy reseals, in the background, the mail that a locked account received while its

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
@@ -52,7 +53,7 @@ func (w *Writer) finishOpening(ctx context.Context, row *directory.AccountRow) e
 	if err := w.openInGroup(ctx, row); err != nil {
 		return err
 	}
-	if err := w.repairUndeleteTimes(ctx, row.ID); err != nil {
+	if err := w.alignUndeleteTime(ctx, row.ID); err != nil {
 		return err
 	}
 	err := w.changeStatus(ctx, row.ID, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_OPENING)
@@ -154,21 +155,20 @@ func (r *Driver) finishPendingChanges(ctx context.Context, all bool) error {
 	if err != nil {
 		return err
 	}
-	var failed []error
+	accounts := job.NewBatch(ctx, "account", accountLimit)
 	for _, id := range work.unfinished {
-		if err := r.writer.finishPendingChange(ctx, id); err != nil {
-			failed = append(failed, fmt.Errorf("account %v: %w", id, err))
-			continue
+		isFinished := accounts.Do(id, func(ctx context.Context) error { return r.writer.finishPendingChange(ctx, id) })
+		if isFinished {
+			r.writer.stats.finishedChanges.Add(1)
 		}
-		r.writer.stats.finishedChanges.Add(1)
 	}
-	failed = append(failed, r.writer.repairUndeleteTimes(ctx, work.open...))
+	for _, id := range work.open {
+		accounts.Do(id, func(ctx context.Context) error { return r.writer.alignUndeleteTime(ctx, id) })
+	}
 	for _, id := range work.sharing {
-		if err := r.pruneShares(ctx, id); err != nil {
-			failed = append(failed, fmt.Errorf("shares of account %v: %w", id, err))
-		}
+		accounts.Do(id, func(ctx context.Context) error { return r.pruneShares(ctx, id) })
 	}
-	return errors.Join(failed...)
+	return accounts.Err()
 }
 
 // accountWork lists the accounts that the driver must look at.

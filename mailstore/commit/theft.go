@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -13,11 +14,11 @@ import (
 // been resealed after thefts.
 const recordResealed = "mail/resealed"
 
-// resealAfterTheft reseals mail once the accounts have keys that a stolen node never had.
+// ResealAfterTheft reseals mail once the accounts have keys that a stolen node never had.
 // Otherwise the thief's keys would open mail received between theft and eviction. It
-// runs in the background; after an interruption it starts over and skips finished
+// is for the directory's leader; after an interruption it starts over and skips finished
 // messages.
-func (r *Driver) resealAfterTheft() error {
+func (r *Driver) ResealAfterTheft(ctx context.Context) error {
 	rd := r.writer.cfg.Directory.Read()
 	rows, err := rd.Roots()
 	if err := errors.Join(err, rd.Close()); err != nil {
@@ -43,38 +44,15 @@ func (r *Driver) resealAfterTheft() error {
 	if upTo >= newest {
 		return nil
 	}
-	if !r.resealing.CompareAndSwap(false, true) {
-		return nil
-	}
-	started := r.writer.spawn(func() {
-		defer r.resealing.Store(false)
-		r.resealUpTo(r.writer.ctx, newest)
-	})
-	if !started {
-		r.resealing.Store(false)
-	}
-	return nil
-}
-
-// resealUpTo reseals all mail, records that this was done for the thefts up to an epoch, and logs
-// the outcome.
-func (r *Driver) resealUpTo(ctx context.Context, epoch uint64) {
-	log := r.writer.cfg.Logger
 	n, err := r.resealAll(ctx)
-	logFailure := func(err error) {
-		if ctx.Err() == nil {
-			log.Warn("re-encrypting mail after a node theft failed; will retry", "messages", n, "err", err)
-		}
-	}
 	if err != nil {
-		logFailure(err)
-		return
+		return err
 	}
-	if err := SetRecord(ctx, r.writer, recordResealed, epoch); err != nil {
-		logFailure(err)
-		return
+	if err := SetRecord(ctx, r.writer, recordResealed, newest); err != nil {
+		return err
 	}
-	log.Info("re-encrypted mail with keys that the stolen node does not have", "messages", n)
+	r.writer.cfg.Logger.Info("re-encrypted mail with keys that the stolen node does not have", "messages", n)
+	return nil
 }
 
 // resealAll calls ResealMail for every unlocked account. A locked account opens only
@@ -91,14 +69,18 @@ func (r *Driver) resealAll(ctx context.Context) (n int, err error) {
 	if err := errors.Join(err, rd.Close()); err != nil {
 		return 0, err
 	}
+	accounts := job.NewBatch(ctx, "account", accountLimit)
 	for _, id := range ids {
-		resealed, err := r.resealAccount(ctx, id)
-		n += resealed
-		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-			return n, err
-		}
+		accounts.Do(id, func(ctx context.Context) error {
+			resealed, err := r.resealAccount(ctx, id)
+			n += resealed
+			if errors.Is(err, mailstore.ErrNoAccount) {
+				return nil
+			}
+			return err
+		})
 	}
-	return n, nil
+	return n, accounts.Err()
 }
 
 // resealAccount calls ResealMail for an account, unless it is locked.

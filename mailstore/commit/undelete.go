@@ -68,19 +68,14 @@ func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) e
 	}
 }
 
-// repairUndeleteTimes is copyUndeleteTime for those accounts whose two times differ on this node.
-func (w *Writer) repairUndeleteTimes(ctx context.Context, ids ...mailstore.AccountID) error {
-	var failed []error
-	for _, id := range ids {
-		err := w.repairUndeleteTime(ctx, id)
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) && !errors.Is(err, mailstore.ErrDamaged) {
-			failed = append(failed, fmt.Errorf("undelete time of account %v: %w", id, err))
-		}
+// alignUndeleteTime is copyUndeleteTime for an account whose two times differ on this node. It skips
+// an account that is gone or damaged.
+func (w *Writer) alignUndeleteTime(ctx context.Context, id mailstore.AccountID) error {
+	err := w.repairUndeleteTime(ctx, id)
+	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) && !errors.Is(err, mailstore.ErrDamaged) {
+		return fmt.Errorf("copy the undelete time: %w", err)
 	}
-	return errors.Join(failed...)
+	return ctx.Err()
 }
 
 func (w *Writer) repairUndeleteTime(ctx context.Context, id mailstore.AccountID) error {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
@@ -93,7 +94,9 @@ type Writer struct {
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc
 	background sync.WaitGroup
-	wake       chan struct{} // notifies the driver of possible work
+	// These notify the driver of possible work; see Wake.
+	wakeGroups, wakeAccounts job.Signal
+	scanWanted               atomic.Bool
 
 	touchMu  sync.Mutex
 	touches  map[touch]mailstore.UID
@@ -127,11 +130,12 @@ func New(cfg Config) *Writer {
 		cfg.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
 	}
 	w := &Writer{
-		cfg:     cfg,
-		memory:  newMemory(cfg.SealedMemory),
-		wake:    make(chan struct{}, 1),
-		touches: map[touch]mailstore.UID{},
-		tidied:  map[mailstore.AccountID]time.Time{},
+		cfg:          cfg,
+		memory:       newMemory(cfg.SealedMemory),
+		wakeGroups:   job.NewSignal(),
+		wakeAccounts: job.NewSignal(),
+		touches:      map[touch]mailstore.UID{},
+		tidied:       map[mailstore.AccountID]time.Time{},
 	}
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	return w
@@ -144,18 +148,6 @@ func (w *Writer) Close() {
 	w.touchMu.Unlock()
 	w.cancel()
 	w.background.Wait()
-}
-
-// spawn runs f in the background, and Close waits for it. f must return when w.ctx ends. spawn
-// reports whether it started f, which it does not once the Writer is closed.
-func (w *Writer) spawn(f func()) bool {
-	w.touchMu.Lock()
-	defer w.touchMu.Unlock()
-	if w.closed {
-		return false
-	}
-	w.background.Go(f)
-	return true
 }
 
 // stateTime returns the machine time of a group's state on this node.

@@ -8,6 +8,7 @@
 package offload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -59,7 +62,8 @@ type Manager struct {
 	isDown atomic.Bool
 	// suspects are objects that a reader did not get.
 	suspects chan suspect
-	wake     [3]chan struct{}
+	// Watch, Move and Sweep are the background work. Each is for a job of its own.
+	Watch, Move, Sweep *Task
 	// reporting lets the downloads of a batch report missing objects one at a time. They change the
 	// same record, so one of them could otherwise lose every conflict until its timeout.
 	reporting sync.Mutex
@@ -89,9 +93,9 @@ func New(cfg Config) *Manager {
 		movers:   map[cluster.GroupID]*mover{},
 		sweepers: map[cluster.GroupID]*sweeper{},
 	}
-	for i := range m.wake {
-		m.wake[i] = make(chan struct{}, 1)
-	}
+	m.Watch = &Task{manager: m, do: m.watchStore, wake: job.NewSignal()}
+	m.Move = &Task{manager: m, do: m.moveBodies, wake: job.NewSignal()}
+	m.Sweep = &Task{manager: m, do: m.sweepGroups, wake: job.NewSignal()}
 	if cfg.Peers != nil {
 		cfg.Peers.Handle(cluster.MethodOffload, m.servePeer)
 	}
@@ -103,11 +107,8 @@ func (m *Manager) Connect(r *lookup.Reader, w *commit.Writer) { m.lookup, m.comm
 
 // Kick notifies the Manager that the directory has changed. It does not block.
 func (m *Manager) Kick() {
-	for _, c := range m.wake {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
+	for _, t := range m.listTasks() {
+		t.wake.Send()
 	}
 }
 
@@ -119,63 +120,47 @@ func (m *Manager) SettleTime() time.Duration { return min(time.Hour, m.cfg.Erase
 // retryTime returns the pause after a failure.
 func (m *Manager) retryTime() time.Duration { return m.SettleTime() / 12 }
 
-// task does a bounded amount of work and reports whether more is due.
-type task func(context.Context, *Settings, *Folder) (more bool)
-
-func (m *Manager) listTasks() [3]task { return [3]task{m.watchStore, m.moveBodies, m.sweepGroups} }
-
-// Run works until ctx ends. Without a bucket it only waits for Kick.
-func (m *Manager) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	for i, do := range m.listTasks() {
-		wg.Go(func() { m.repeatTask(ctx, do, m.wake[i]) })
-	}
-	wg.Wait()
+// Task is one kind of work on the bucket.
+type Task struct {
+	manager *Manager
+	do      func(context.Context, *Settings, *Folder) (job.Result, error)
+	wake    job.Signal
 }
 
-// repeatTask runs a task until ctx ends. When no work is due, it waits for the next second, or
-// for a kick if no bucket is attached.
-func (m *Manager) repeatTask(ctx context.Context, do task, kicked <-chan struct{}) {
-	for ctx.Err() == nil {
-		attached, more := m.runTask(ctx, do)
-		if more {
-			continue
-		}
-		tick := cluster.Tick(time.Second)
-		wake := kicked
-		if attached {
-			wake = nil
-		} else {
-			tick = nil
-		}
-		select {
-		case <-ctx.Done():
-		case <-tick:
-		case <-wake:
-		}
-	}
-}
+func (m *Manager) listTasks() []*Task { return []*Task{m.Watch, m.Move, m.Sweep} }
 
-// Step does all work that is due. It must not run concurrently with itself or Run.
-func (m *Manager) Step(ctx context.Context) {
-	for _, do := range m.listTasks() {
-		for more := true; more && ctx.Err() == nil; {
-			_, more = m.runTask(ctx, do)
-		}
-	}
-}
+// Wakeups returns the channel that signals a change of the directory.
+func (t *Task) Wakeups() <-chan struct{} { return t.wake }
 
-func (m *Manager) runTask(ctx context.Context, do task) (attached, more bool) {
-	s, f, err := m.findFolder()
+// Step does a bounded amount of work. It asks for the next run within a second, unless there is no bucket.
+func (t *Task) Step(ctx context.Context) (job.Result, error) {
+	s, f, err := t.manager.findFolder()
 	if errors.Is(err, ErrNoBucket) {
-		m.cache.dropExpired(true)
-		return false, false
+		t.manager.cache.dropExpired(true)
+		return job.Result{}, nil
 	}
 	if err != nil {
-		m.cfg.Log.Debug("could not read the bucket's settings", "err", err) // ListWarnings reports it
-		return true, false
+		return job.Result{}, fmt.Errorf("read the bucket's settings: %w", err)
 	}
-	return true, do(ctx, &s, f)
+	result, err := t.do(ctx, &s, f)
+	result.Next = cmp.Or(result.Next, time.Second)
+	return result, err
+}
+
+// Step does all work that is due, for a caller that runs no jobs.
+func (m *Manager) Step(ctx context.Context) {
+	for _, t := range m.listTasks() {
+		for more := true; more && ctx.Err() == nil; {
+			result, err := t.Step(ctx)
+			if caught, ok := errors.AsType[*boundary.Panic](err); ok {
+				panic(caught)
+			}
+			if err != nil {
+				m.cfg.Log.Warn("work on the bucket failed", "err", err)
+			}
+			more = result.Next == job.AtOnce
+		}
+	}
 }
 
 // ErrNoBucket means that the cluster has no bucket.
@@ -231,15 +216,22 @@ type worker struct {
 	mail       *state.Mail
 	generation uint64
 	resume     time.Time // after a failure
+	hasFailed  bool      // in its last step
 }
 
 func (w *worker) getWorker() *worker { return w }
 
+// groupLimit bounds one step for one group, which may verify the group's state.
+const groupLimit = time.Hour
+
 // runLed calls step for each group that this node leads, with the group's worker in workers.
 // A failure pauses that worker.
 func runLed[W interface{ getWorker() *worker }](
-	m *Manager, s *Settings, workers map[cluster.GroupID]W, create func(worker) W, step func(W) (bool, error),
-) (more bool) {
+	ctx context.Context, m *Manager, s *Settings, workers map[cluster.GroupID]W,
+	create func(worker) W, step func(context.Context, W) (more bool, err error),
+) (job.Result, error) {
+	var result job.Result
+	groups := job.NewBatch(ctx, "group", groupLimit)
 	for _, g := range m.cfg.Groups.Mail() {
 		mail, ok := m.cfg.Mail(g)
 		if !ok || !m.isLeader(g) {
@@ -251,17 +243,23 @@ func runLed[W interface{ getWorker() *worker }](
 			w = create(worker{Manager: m, group: g, mail: mail, generation: s.Generation})
 			workers[g] = w
 		}
-		if m.cfg.Now().Before(w.getWorker().resume) {
+		base := w.getWorker()
+		if m.cfg.Now().Before(base.resume) {
+			result.Idle = result.Idle || base.hasFailed
 			continue
 		}
-		again, err := step(w)
-		if err != nil {
-			w.getWorker().resume = m.cfg.Now().Add(m.retryTime())
-			continue
+		more := false
+		base.hasFailed = !groups.Do(g, func(ctx context.Context) (err error) {
+			more, err = step(ctx, w)
+			return err
+		})
+		if base.hasFailed {
+			base.resume = m.cfg.Now().Add(m.retryTime())
+		} else if more {
+			result.Next = job.AtOnce
 		}
-		more = more || again
 	}
-	return more
+	return result, groups.Err()
 }
 
 // The tasks whose failures a Report holds.
@@ -293,9 +291,7 @@ func (w *worker) recordOutcome(ctx context.Context, s *Settings, task string, er
 	}
 	failures := w.problem[key]
 	w.mu.Unlock()
-	if err != nil && failures <= maxFailures {
-		w.cfg.Log.Warn("work on the bucket failed and will be retried", "work", task, "group", w.group, "err", err)
-	}
+	err = job.Tolerate(err) // the report brings it into cluster status
 
 	r, readErr := w.readReport(s, w.group)
 	if readErr != nil {
@@ -337,7 +333,7 @@ func runBatch(n int, do func(i int) error) []error {
 	errs := make([]error, n)
 	var timeout atomic.Pointer[error]
 	var next atomic.Int64
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for range min(n, parallel) {
 		wg.Go(func() {
 			for {

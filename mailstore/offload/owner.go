@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 )
 
 // Mark is the name of an object in the folder "owner". A cluster commits a mark before it
@@ -138,24 +139,24 @@ type outage struct {
 
 // watchStore is the task that probes the store. On the directory's leader it also keeps the
 // marks and ends a detach.
-func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more bool) {
+func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (job.Result, error) {
 	m.observeTenure(s)
 	m.cache.dropExpired(false)
 	now := m.cfg.Now()
 	if now.Sub(m.probed) < min(probeEvery, m.SettleTime()/3) {
-		return false
+		return job.Result{Idle: true}, nil
 	}
 	m.probed = now
 
 	detached, err := m.probeStore(ctx, s, f)
-	if detached {
-		return false
+	if detached || errors.Is(err, errChanged) {
+		return job.Result{}, nil
 	}
-	if errors.Is(err, errChanged) || errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
-		return false // says nothing about the store
+	if errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
+		return job.Result{}, err // says nothing about the store
 	}
 	m.recordProbe(now, err)
-	return false
+	return job.Result{}, job.Tolerate(err) // it has a condition of its own
 }
 
 // probeStore lists the marks, and does the work of the directory's leader if this node is that.

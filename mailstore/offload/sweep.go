@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore/state"
 )
 
@@ -45,12 +46,15 @@ type sweep struct {
 }
 
 // sweepGroups is the task that sweeps.
-func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) bool {
+func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) (job.Result, error) {
 	moreSuspects := m.examineSuspect(ctx, s, f)
 	create := func(w worker) *sweeper { return &sweeper{worker: w} }
-	step := func(w *sweeper) (bool, error) { return w.doNextWork(ctx, s, f) }
-	moreWork := runLed(m, s, m.sweepers, create, step)
-	return moreSuspects || moreWork
+	step := func(ctx context.Context, w *sweeper) (bool, error) { return w.doNextWork(ctx, s, f) }
+	result, err := runLed(ctx, m, s, m.sweepers, create, step)
+	if moreSuspects {
+		result.Next = job.AtOnce
+	}
+	return result, err
 }
 
 // doNextWork continues the sweep. If that has nothing to do or must not delete, it reviews the

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/seal"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
@@ -65,10 +66,10 @@ type upload struct {
 }
 
 // moveBodies is the task that uploads and recalls.
-func (m *Manager) moveBodies(ctx context.Context, s *Settings, f *Folder) bool {
+func (m *Manager) moveBodies(ctx context.Context, s *Settings, f *Folder) (job.Result, error) {
 	create := func(w worker) *mover { return &mover{worker: w, uploaded: map[cluster.BodyID]bool{}} }
-	step := func(v *mover) (bool, error) { return v.doNextWork(ctx, s, f) }
-	return runLed(m, s, m.movers, create, step)
+	step := func(ctx context.Context, v *mover) (bool, error) { return v.doNextWork(ctx, s, f) }
+	return runLed(ctx, m, s, m.movers, create, step)
 }
 
 // doNextWork recalls, reads back, counts or uploads one batch.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/members"
@@ -36,43 +37,25 @@ type Config struct {
 // leader it also completes key rotations. Its methods may be called at any time.
 type Keeper struct {
 	Config
-	kick chan struct{}
+	kick job.Signal
 
 	mu    sync.Mutex // one step at a time
 	alone int        // steps in a row in which nobody had the new key
 }
 
-// New returns a Keeper and registers its calls. Run runs it.
+// New returns a Keeper and registers its calls. Call Step regularly.
 func New(c Config) *Keeper {
-	k := &Keeper{Config: c, kick: make(chan struct{}, 1)}
+	k := &Keeper{Config: c, kick: job.NewSignal()}
 	c.Peers.Handle(cluster.MethodKeys, k.serveCall)
 	return k
 }
 
-// tick is the interval at which the directory is polled without a Kick.
-const tick = 2 * time.Second
-
-// Run works until ctx ends.
-func (k *Keeper) Run(ctx context.Context) {
-	for {
-		if err := k.Step(ctx); err != nil && ctx.Err() == nil {
-			k.Log.Warn("key maintenance did not finish; will retry", "err", err)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(tick):
-		case <-k.kick:
-		}
-	}
-}
+// Wakeups returns the channel that signals work for Step.
+func (k *Keeper) Wakeups() <-chan struct{} { return k.kick }
 
 // Kick notifies the Keeper that the directory has changed.
 func (k *Keeper) Kick() {
-	select {
-	case k.kick <- struct{}{}:
-	default:
-	}
+	k.kick.Send()
 }
 
 // Step performs the work that is due on this node.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/members"
@@ -158,17 +159,19 @@ func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) 
 		return 0, 0, err
 	}
 	found = len(todo)
-	var bad error
+	values := job.NewBatch(ctx, "value", 0)
 	for len(todo) > 0 {
 		n := countFittingValues(todo)
 		var items []*pb.Reseal_Item
 		for _, s := range todo[:n] {
-			sealed, err := k.resealValue(s, renew)
-			if err != nil {
-				bad = fmt.Errorf("%s %x: %w", s.What, s.Key, err)
-				continue
-			}
-			items = append(items, &pb.Reseal_Item{What: s.What, Key: s.Key, Old: s.Value, Sealed: sealed})
+			values.Do(fmt.Sprintf("%s %x", s.What, s.Key), func(context.Context) error {
+				sealed, err := k.resealValue(s, renew)
+				if err != nil {
+					return err
+				}
+				items = append(items, &pb.Reseal_Item{What: s.What, Key: s.Key, Old: s.Value, Sealed: sealed})
+				return nil
+			})
 		}
 		todo = todo[n:]
 		if len(items) == 0 {
@@ -181,7 +184,7 @@ func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) 
 		done += len(items)
 	}
 	if done == 0 {
-		return found, done, bad
+		return found, done, values.Err()
 	}
 	return found, done, nil
 }

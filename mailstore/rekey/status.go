@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/crypto/keyring"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -127,10 +128,9 @@ func (k *Keeper) pollMembers(ctx context.Context) ([]Node, error) {
 		return nil, err
 	}
 	out := make([]Node, len(members))
-	done := make(chan struct{})
+	var calls boundary.Group
 	for i, m := range members {
-		go func() {
-			defer func() { done <- struct{}{} }()
+		calls.Go(func() {
 			var n Node
 			err := k.callMember(ctx, m.ID, request{Op: opReport}, &n)
 			n.ID = m.ID
@@ -138,11 +138,9 @@ func (k *Keeper) pollMembers(ctx context.Context) ([]Node, error) {
 			n.Leaving = m.Leaving
 			n.Silent = err != nil
 			out[i] = n
-		}()
+		})
 	}
-	for range members {
-		<-done
-	}
+	calls.Wait()
 	return out, nil
 }
 

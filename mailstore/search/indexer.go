@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -47,6 +48,9 @@ type Prefetcher interface {
 // A large account takes minutes, and reading from a bucket can take hours.
 const maxTurn = 10 * time.Second
 
+// accountLimit is how long the work for one account may take without progress.
+const accountLimit = 30 * time.Minute
+
 // workSlice is how much work is done between two calls of IndexerOptions.Yield.
 const workSlice = time.Millisecond
 
@@ -61,8 +65,6 @@ type IndexerOptions struct {
 	// Batch is how many of an account's messages accumulate before they are indexed. Default: 64.
 	// Until then searches read them, which is cheaper than a segment for each.
 	Batch int
-	// Pause is how long changes are collected. Default: 2 s.
-	Pause time.Duration
 	// Sweep is the interval between checks for deleted messages. Set it here or by SetSweep.
 	Sweep time.Duration
 	// Yield is called after about each millisecond of work, and may wait to leave the CPU to others.
@@ -70,11 +72,11 @@ type IndexerOptions struct {
 	Yield func(ctx context.Context, worked time.Duration)
 	// MinFree is how much of the disk is left free. Default: 512 MiB.
 	MinFree uint64
-	// Retry is the delay after a failure. Default: 1 minute.
+	// Retry is the delay before an unreadable message is tried again. Default: 1 minute.
 	Retry time.Duration
 }
 
-// Indexer keeps an Index up to date. It is one goroutine: Run.
+// Indexer keeps an Index up to date. One goroutine calls Step.
 type Indexer struct {
 	x       *Index
 	mail    Mail
@@ -85,12 +87,12 @@ type Indexer struct {
 	mu    sync.Mutex
 	dirty map[mailstore.AccountID]bool // true if all of the account is to be compared
 	every bool                         // all accounts are dirty
-	wake  chan struct{}
+	wake  job.Signal
 	// stale is since when documents of deleted messages may be in the index;
 	// zero before all accounts were compared once.
 	stale time.Time
 
-	// Only Run's goroutine uses these fields.
+	// Only Step's goroutine uses these fields.
 	known  map[mailstore.AccountID]*progress
 	queue  []mailstore.AccountID // those with a batch of messages to index, in the order of their turns
 	build  builder
@@ -120,9 +122,6 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 	if o.Batch == 0 {
 		o.Batch = 64
 	}
-	if o.Pause == 0 {
-		o.Pause = 2 * time.Second
-	}
 	if o.MinFree == 0 {
 		o.MinFree = 512 << 20
 	}
@@ -135,11 +134,10 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 		o:       o,
 		created: time.Now(),
 		every:   true,
-		wake:    make(chan struct{}, 1),
+		wake:    job.NewSignal(),
 		dirty:   map[mailstore.AccountID]bool{},
 		known:   map[mailstore.AccountID]*progress{},
 	}
-	in.wake <- struct{}{}
 	lost := func(id mailstore.AccountID) { in.markDirty(id, true) }
 	x.lost.Store(&lost)
 	return in
@@ -153,7 +151,7 @@ func (in *Indexer) ChangedAll() {
 	in.mu.Lock()
 	in.every = true
 	in.mu.Unlock()
-	in.wakeUp()
+	in.wake.Send()
 }
 
 func (in *Indexer) markDirty(id mailstore.AccountID, all bool) {
@@ -163,52 +161,33 @@ func (in *Indexer) markDirty(id mailstore.AccountID, all bool) {
 	in.mu.Lock()
 	in.dirty[id] = in.dirty[id] || all
 	in.mu.Unlock()
-	in.wakeUp()
+	in.wake.Send()
 }
 
-func (in *Indexer) wakeUp() {
-	select {
-	case in.wake <- struct{}{}:
-	default:
-	}
-}
+// Wakeups returns the channel that signals work for Step.
+func (in *Indexer) Wakeups() <-chan struct{} { return in.wake }
 
 // SetSweep replaces IndexerOptions.Sweep.
 func (in *Indexer) SetSweep(d time.Duration) {
 	in.sweep.Store(int64(d))
-	in.wakeUp()
+	in.wake.Send()
 }
 
-// Run indexes until the context ends.
-func (in *Indexer) Run(ctx context.Context) {
-	for ctx.Err() == nil {
-		// Look for due sweeps several times in their interval, even if nothing changes.
-		poll := max(time.Duration(in.sweep.Load())/16, time.Second)
-		select {
-		case <-ctx.Done():
-			return
-		case <-in.wake:
-		case <-time.After(min(poll, in.o.Retry)):
-		}
-		wait := in.o.Pause
-		if err := in.Round(ctx); err != nil && ctx.Err() == nil {
-			in.x.log.Warn("mail is not indexed for now", "err", err)
-			wait = in.o.Retry
-		} else if len(in.queue) > 0 {
-			in.wakeUp()
-			continue
-		}
-		t := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-		case <-t.C:
-		}
-		t.Stop()
+// Step calls Round, and says when the next one is due.
+func (in *Indexer) Step(ctx context.Context) (job.Result, error) {
+	if err := in.Round(ctx); err != nil {
+		return job.Result{}, err
 	}
+	if len(in.queue) > 0 {
+		return job.Result{Next: job.AtOnce}, nil
+	}
+	// Look for due sweeps several times in their interval, even if nothing changes.
+	poll := max(time.Duration(in.sweep.Load())/16, time.Second)
+	return job.Result{Next: min(poll, in.o.Retry)}, nil
 }
 
 // Round compares the accounts that changed, and sweeps those whose time has come. Then it indexes
-// new messages for at most maxTurn. It is for tests, and for Run.
+// new messages for at most maxTurn.
 func (in *Indexer) Round(ctx context.Context) error {
 	in.recheckAccounts(ctx)
 	due, now := in.takeDueAccounts()
@@ -245,39 +224,38 @@ func (in *Indexer) recheckAccounts(ctx context.Context) {
 // compareAccounts calls compareAccount for accounts in the form of in.dirty, and reports whether
 // that erased what it had to in all of them.
 func (in *Indexer) compareAccounts(ctx context.Context, due map[mailstore.AccountID]bool) (bool, error) {
-	var errs []error
+	accounts := job.NewBatch(ctx, "account", accountLimit)
 	for id, all := range due {
-		err := in.workOnAccount(ctx, id, func(job *accountJob) error { return job.compareAccount(all) })
-		if err == nil {
-			continue
-		}
-		errs = append(errs, err)
-		in.retryAccounts(map[mailstore.AccountID]bool{id: all})
-		if ctx.Err() != nil {
-			in.retryAccounts(due)
-			break
+		isCompared := accounts.Do(id, func(ctx context.Context) error {
+			return in.workOnAccount(ctx, id, func(j *accountJob) error { return j.compareAccount(all) })
+		})
+		if !isCompared {
+			in.retryAccount(id, all)
 		}
 	}
-	return len(errs) == 0, errors.Join(errs...)
+	err := accounts.Err()
+	return err == nil, err
 }
 
 // serveQueue gives each queued account at most one turn, until maxTurn has passed. An account that is
 // not finished then, or has failed, goes to the end of the queue.
 func (in *Indexer) serveQueue(ctx context.Context) error {
 	deadline := time.Now().Add(maxTurn)
-	var errs []error
+	accounts := job.NewBatch(ctx, "account", accountLimit)
 	for range len(in.queue) {
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			break
 		}
 		id := in.queue[0]
 		in.queue = in.queue[1:]
-		errs = append(errs, in.workOnAccount(ctx, id, func(job *accountJob) error { return job.indexAccount(deadline) }))
+		accounts.Do(id, func(ctx context.Context) error {
+			return in.workOnAccount(ctx, id, func(j *accountJob) error { return j.indexAccount(deadline) })
+		})
 		if p := in.known[id]; p != nil && p.queued {
 			in.queue = append(in.queue, id)
 		}
 	}
-	return errors.Join(errs...)
+	return accounts.Err()
 }
 
 // takeDueAccounts returns the accounts for one round, in the form of in.dirty, and the time at
@@ -339,14 +317,12 @@ func (in *Indexer) Compared() (time.Time, bool) {
 	return in.stale, !in.stale.IsZero()
 }
 
-// retryAccounts has accounts tried again.
-func (in *Indexer) retryAccounts(ids map[mailstore.AccountID]bool) {
+// retryAccount has an account tried again.
+func (in *Indexer) retryAccount(id mailstore.AccountID, all bool) {
 	in.mu.Lock()
-	for id, all := range ids {
-		in.dirty[id] = in.dirty[id] || all
-	}
-	in.mu.Unlock()
-	in.wakeUp()
+	defer in.mu.Unlock()
+	in.dirty[id] = in.dirty[id] || all
+	in.wake.Send()
 }
 
 // errFull is returned when the index would take the last of the disk.
@@ -379,6 +355,7 @@ func (in *Indexer) yieldCPU(ctx context.Context) {
 	if worked < workSlice {
 		return
 	}
+	job.ReportProgress(ctx)
 	if in.o.Yield != nil && !in.urgent {
 		in.o.Yield(ctx, worked)
 	}

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/group/grouptest"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/mailstore"
@@ -312,6 +313,8 @@ func (n *node) start() (err error) {
 	}
 	p.reconcile()
 	p.bg.Go(func() { p.bodies.Run(p.ctx) })
+	runner := job.Runner{Log: slog.New(slog.DiscardHandler)}
+	p.bg.Go(func() { <-runner.Start(p.ctx, job.Job{Step: p.bodies.ReclaimAll}, job.Job{Step: p.bodies.AskReports}) })
 	p.writer = commit.New(commit.Config{
 		Groups: groups, Members: p.others, Bodies: p.bodies, Lookup: p.look, Ring: w.ring,
 		Directory: p.dir, Mail: groups.mail, Timeout: time.Second, Now: n.now,

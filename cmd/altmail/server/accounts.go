@@ -41,7 +41,7 @@ func (n *Node) createRules() error {
 		Members:      n.listPublicMembers,
 		DNS:          n.readDNSSettings,
 	}
-	n.dnsCheck = &domain.Monitor{Service: n.domains, Leads: n.leadsDirectory}
+	n.dnsCheck = &domain.Monitor{Service: n.domains}
 	n.provision = provision.New(provision.Config{
 		Lookup:     n.lookup,
 		Commit:     n.commit,

@@ -31,17 +31,17 @@ import (
 // outageFile, in the data directory, holds a sealed alert.Outage until the majority is back.
 const outageFile = "outage"
 
-// startAlerts mails the changes of a server's cluster status to the contact.
-func (n *Node) startAlerts(s *admin.Server) {
+// newAlertMailers returns the two mailers that send the changes of a server's cluster status to the
+// contact. They share no memory, so that the standby works while the first one hangs.
+func (n *Node) newAlertMailers(s *admin.Server) (first, standby *alert.Mailer) {
 	outage, err := n.loadOutage()
 	if err != nil {
 		n.log.Warn("could not read the note of an outage; it may be mailed again", "err", err)
 	}
-	m := alert.New(alert.Config{
+	c := alert.Config{
 		Lookup:  n.lookup,
 		Commit:  n.commit,
 		Leads:   n.leadsDirectory,
-		Log:     n.log,
 		Contact: func() string { return n.currentConfig().Provider.Contact },
 		Status: func(ctx context.Context) (alert.Status, error) {
 			r, err := s.ClusterStatus(ctx, nil)
@@ -52,11 +52,16 @@ func (n *Node) startAlerts(s *admin.Server) {
 		},
 		Queue:        n.queueAlert,
 		SendDirectly: n.sendAlert,
-		Outage:       outage,
-		SaveOutage:   n.saveOutage,
-	})
-	n.sender.runTask(m.Run)
-	n.sender.runTask(n.beginBackupPeriod)
+	}
+	standby = alert.New(c)
+	c.Outage = outage
+	c.SaveOutage = n.saveOutage
+	return alert.New(c), standby
+}
+
+// needsStandby reports whether this node should mail the status, and its job for that does not work.
+func (n *Node) needsStandby() bool {
+	return n.leadsDirectory() && slices.ContainsFunc(n.jobs.ListConditions(), alert.IsOwnFailure)
 }
 
 // loadOutage returns the saved outage, or nil if there is none.

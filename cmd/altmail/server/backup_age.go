@@ -5,29 +5,22 @@ import (
 	"fmt"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// beginBackupPeriod returns once the cluster has stored the time from which it counts as being
-// without any backup. The leader of the directory stores it.
-func (n *Node) beginBackupPeriod(ctx context.Context) {
-	for {
-		begun, err := n.tryBeginBackupPeriod(ctx)
-		if begun {
-			return
-		}
-		if err != nil && ctx.Err() == nil {
-			n.log.Info("could not begin to watch the age of backups; will try again", "err", err)
-		}
-		if !cluster.Sleep(ctx, time.Second) {
-			return
-		}
+// beginBackupPeriod is a step that repeats until the cluster has stored the time from which it counts
+// as being without any backup. The leader of the directory stores it.
+func (n *Node) beginBackupPeriod(ctx context.Context) (job.Result, error) {
+	begun, err := n.tryBeginBackupPeriod(ctx)
+	if err != nil || begun {
+		return job.Result{}, err
 	}
+	return job.Result{Next: time.Second}, nil
 }
 
 func (n *Node) tryBeginBackupPeriod(ctx context.Context) (begun bool, err error) {

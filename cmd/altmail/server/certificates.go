@@ -8,13 +8,12 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"os"
-	"os/signal"
 	"strings"
 	"syscall"
 	"time"
 
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
@@ -25,8 +24,9 @@ import (
 
 // certificates has the certificates that clients are shown.
 type certificates struct {
-	cert *acme.MailCert // this node's own: from a file, or self-signed
-	acme *acme.Manager  // those of the cluster
+	cert       *acme.MailCert // this node's own: from a file, or self-signed
+	acme       *acme.Manager  // those of the cluster
+	reloadCert job.Signal
 }
 
 // aliveWithin is the silence after which a node is not counted on to answer challenges.
@@ -39,6 +39,7 @@ func (n *Node) createCertificates() error {
 	if err != nil {
 		return err
 	}
+	n.reloadCert = job.NewSignal()
 	n.cert.Choose = n.chooseCertificate
 	if n.cfg.TLS.CertFile != "" {
 		n.cert.Check = func(old, next *x509.Certificate) error {
@@ -112,16 +113,6 @@ func (n *Node) newZoneClient() (zone.Client, error) {
 		return zone.Client{}, err
 	}
 	return zone.Client{Resolver: resolver, Forbidden: n.sender.client.Load().Forbidden}, nil
-}
-
-// reloadCertificate keeps this node's certificate current until the node ends.
-func (n *Node) reloadCertificate() {
-	// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal
-	// would end the node.
-	hup := make(chan os.Signal, 1)
-	signal.Notify(hup, syscall.SIGHUP)
-	defer signal.Stop(hup)
-	n.cert.ReloadPeriodically(n.ctx, hup)
 }
 
 // mailCertificate returns what mail clients are shown: the configured

@@ -19,23 +19,12 @@ import (
 )
 
 // renewCertificate replaces this node's certificate between nodes when it is due.
-func (n *Node) renewCertificate() {
-	t := time.NewTicker(time.Hour)
-	defer t.Stop()
-	for {
-		select {
-		case <-n.ctx.Done():
-			return
-		case now := <-t.C:
-			cert, err := n.members.Renew(now)
-			switch {
-			case err != nil:
-				n.log.Error("the node's certificate is due and was not renewed", "err", err)
-			case cert != nil:
-				n.log.Info("the node's certificate was renewed")
-			}
-		}
+func (n *Node) renewCertificate(context.Context) error {
+	cert, err := n.members.Renew(time.Now())
+	if err == nil && cert != nil {
+		n.log.Info("the node's certificate was renewed")
 	}
+	return err
 }
 
 // serveJoin answers a node that wants to join.

@@ -60,6 +60,7 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.throttle.ListWarnings(),
 		n.offload.ListNodeWarnings(),
 		boundary.ListWarnings(),
+		n.jobs.ListConditions(),
 		n.brake.ListNodeWarnings(),
 		n.upkeep.ListWarnings(),
 	)

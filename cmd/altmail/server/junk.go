@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/frontend/smtp/junk"
@@ -22,12 +23,16 @@ import (
 type filtering struct {
 	judge   atomic.Pointer[junk.Judge]
 	trainer atomic.Pointer[junk.Trainer] // nil without rspamd's controller
+
+	wanted                  atomic.Pointer[controller] // nil if there is none
+	trained                 controller                 // that of trainer; only its job uses it
+	newJudge, newController job.Signal
 }
 
 // createJunkJudge creates the judge of junk, and replaces it when its settings change.
 func (n *Node) createJunkJudge() error {
+	n.junk.newJudge = job.NewSignal()
 	var last *config.Config
-	stop := func() {}
 	n.settings.Follow(func(cfg *config.Config) error {
 		if last != nil && reflect.DeepEqual(cfg.Junk, last.Junk) && slices.Equal(cfg.Inbound.Trusted, last.Inbound.Trusted) {
 			return nil
@@ -40,26 +45,17 @@ func (n *Node) createJunkJudge() error {
 			judge.Inherit(old)
 		}
 		n.junk.judge.Store(judge)
-		stop()
-		stop = n.runStoppable(judge.Run)
+		n.junk.newJudge.Send()
 		last = cfg
 		return nil
 	})
 	return nil
 }
 
-// runStoppable runs a task in the background until the node ends, or until stop has ended it.
-func (n *Node) runStoppable(task func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(n.ctx)
-	done := make(chan struct{})
-	n.bg.Go(func() {
-		defer close(done)
-		task(ctx)
-	})
-	return func() {
-		cancel()
-		<-done
-	}
+// probeJunkChecks keeps the health of the filters and blocklists current. They have conditions of their own.
+func (n *Node) probeJunkChecks(ctx context.Context) error {
+	n.junk.judge.Load().ProbeChecks(ctx)
+	return nil
 }
 
 func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
@@ -99,25 +95,37 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 	return junk.New(cfg), nil
 }
 
-// startJunkTraining trains rspamd while junk.rspamd_controller is set.
-func (n *Node) startJunkTraining() {
-	var running controller
-	stop := func() {}
+// followJunkController passes junk.rspamd_controller and its password to trainJunk.
+func (n *Node) followJunkController() error {
+	n.junk.newController = job.NewSignal()
 	n.settings.Follow(func(cfg *config.Config) error {
 		wanted, err := readController(cfg.Junk) // an error ends the training
-		if wanted == running {
-			return err
+		if wanted.address == "" {
+			n.junk.wanted.Store(nil)
+		} else {
+			n.junk.wanted.Store(&wanted)
 		}
-		stop()
-		n.junk.trainer.Store(nil)
-		running = wanted
-		if wanted.address != "" {
-			trainer := n.newTrainer(wanted.address, wanted.password)
-			n.junk.trainer.Store(trainer)
-			stop = n.runStoppable(trainer.Run)
-		}
+		n.junk.newController.Send()
 		return err
 	})
+	return nil
+}
+
+func (f *filtering) hasController() bool { return f.wanted.Load() != nil }
+
+func (f *filtering) dropTrainer() { f.trainer.Store(nil) }
+
+// trainJunk is the step that trains rspamd. It replaces the trainer when the controller has changed.
+func (n *Node) trainJunk(ctx context.Context) error {
+	wanted := n.junk.wanted.Load()
+	if wanted == nil {
+		return nil
+	}
+	if n.junk.trainer.Load() == nil || *wanted != n.junk.trained {
+		n.junk.trainer.Store(n.newTrainer(wanted.address, wanted.password))
+		n.junk.trained = *wanted
+	}
+	return n.junk.trainer.Load().TeachLessons(ctx)
 }
 
 // controller is the way to rspamd's controller. The zero value means that there is none.

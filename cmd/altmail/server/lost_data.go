@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -90,23 +91,20 @@ func newLostDataError(path string) error {
 		"if the node does not start again, see \"A node is lost\" in docs/failures.md", path)
 }
 
-// watchData ends the process when its data is gone. It would otherwise count towards the majority
-// that has a change on disk.
-func (n *Node) watchData(ctx context.Context) {
+// watchData returns the step that ends the process when its data is gone. The node would otherwise
+// count towards the majority that has a change on disk.
+func (n *Node) watchData() job.Step {
 	watch := &dataWatch{cfg: n.cfg, seen: map[string]os.FileInfo{}}
-	for {
-		if err := watch.checkStores(n.node.Mail()); err != nil {
+	return job.NewStep(func(context.Context) error {
+		err := watch.checkStores(n.node.Mail())
+		if err == nil {
+			err = checkActiveFiles(n.listActiveFiles)
+		}
+		if err != nil {
 			n.die(err)
 		}
-		if err := checkActiveFiles(n.listActiveFiles); err != nil {
-			n.die(err)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(dataCheckInterval):
-		}
-	}
+		return err
+	})
 }
 
 // listKeyringWarnings returns a line of cluster status if the keyring's file is gone. The node does

@@ -1,8 +1,10 @@
 package server
 
 import (
+	"context"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/frontend/message/fulltext"
@@ -49,16 +51,17 @@ func (n *Node) createMaintenance() error {
 	return nil
 }
 
-func (n *Node) startMaintenance() {
+func (n *Node) recordDamage(ctx context.Context) (job.Result, error) {
+	return n.damage.RecordFindings(ctx, n.audit.Write)
+}
+
+// followMailChanges must precede the indexer's first step, so that no change is missed.
+func (n *Node) followMailChanges() {
 	changes := n.feed.Subscribe(0)
 	n.bg.Go(func() {
 		defer changes.Close()
 		n.notifyIndexer(changes)
 	})
-	n.runTask(n.indexer.Run)
-	n.runTask(n.shareSearchedAccounts)
-	n.runTask(n.upkeep.Run)
-	n.runTask(n.watchData)
 }
 
 // notifyIndexer passes the changed accounts to the indexer until the node ends.

@@ -48,6 +48,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	c.n.bodyMetrics(gauge, count)
 	c.n.bucketMetrics(gauge, count)
 	c.n.upkeepMetrics(gauge, count)
+	c.n.jobMetrics(gauge, count)
 	c.n.stateMetrics(gauge, count)
 	c.n.searchMetrics(gauge, count)
 	c.n.backupMetrics(gauge, count)
@@ -149,6 +150,17 @@ func (n *Node) upkeepMetrics(gauge gaugeFunc, count countFunc) {
 		count("altmail_panics_total", "Panics that ended one piece of work, such as a connection.", boundary.Count(part), "part", string(part))
 	}
 	count("altmail_audit_repeats_total", "Repeated remote requests that were counted instead of recorded one by one.", n.audit.Repeats())
+}
+
+// jobMetrics uses the label "name", because Prometheus sets the label "job" itself.
+func (n *Node) jobMetrics(gauge gaugeFunc, count countFunc) {
+	for _, s := range n.jobs.ListStats() {
+		count("altmail_job_runs_total", "Finished runs of a background job.", s.Runs, "name", s.Name)
+		count("altmail_job_failures_total", "Those runs that failed, for any reason.", s.Failures, "name", s.Name)
+		if !s.LastSuccess.IsZero() {
+			gauge("altmail_job_last_success_timestamp_seconds", "When a background job last succeeded on this node.", float64(s.LastSuccess.Unix()), "name", s.Name)
+		}
+	}
 }
 
 func (n *Node) stateMetrics(gauge gaugeFunc, count countFunc) {

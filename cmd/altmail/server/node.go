@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cluster/transport"
@@ -36,9 +37,10 @@ import (
 // Node is a node with everything it runs. Its parts are grouped by the step of assemble that
 // creates them.
 type Node struct {
-	ctx context.Context
-	end context.CancelCauseFunc
-	bg  sync.WaitGroup // the tasks that end with ctx
+	ctx  context.Context
+	end  context.CancelCauseFunc
+	bg   sync.WaitGroup // the tasks that end with ctx
+	jobs job.Runner
 
 	// cfg is the file at the start. Use it only for the node's own settings; see currentConfig.
 	cfg      *config.Config
@@ -57,6 +59,7 @@ type Node struct {
 	certificates
 	logins
 	sender sender
+	spool  localSpool
 	policy authentication
 	junk   filtering
 	protocols
@@ -116,10 +119,12 @@ func (n *Node) assemble(mailLog io.Writer) error {
 		n.createSender,
 		n.createPolicy,
 		n.createJunkJudge,
+		n.followJunkController,
 		n.createListeners,
 		n.createRules,
 		n.createUserPage,
 		n.createMaintenance,
+		n.connectJobs,
 
 		n.startDirectory,
 		n.loadSettings,

@@ -186,13 +186,6 @@ func (n *Node) startSender() {
 		s.runner.Run(s.ctx, replyTime)
 		s.client.Load().Close()
 	})
-	s.running.Go(func() { n.runReports(s.reports) })
-	s.running.Go(func() { n.runReports(n.policy.reports) })
-}
-
-// runTask runs a task that queues or sends mail. Its context ends with sending, and stop waits for it.
-func (s *sender) runTask(task func(context.Context)) {
-	s.running.Go(func() { task(s.ctx) })
 }
 
 // stop ends sending. It must precede the end of the groups, which record the results.

@@ -2,12 +2,11 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -20,85 +19,48 @@ const (
 	// searchedPauseFactor makes the pause longer in a large directory, so that reading it takes about
 	// one part in so many of a core.
 	searchedPauseFactor = 200
-	// searchedRetry is the time between two attempts to write records, and between two warnings.
-	searchedRetry = 30 * time.Second
+	// searchedLimit bounds the writing of one record.
+	searchedLimit = time.Minute
 )
 
-// shareSearchedAccounts makes all nodes index the same accounts, until ctx ends. It writes
+// shareSearchedAccounts is the step that makes all nodes index the same accounts. It writes
 // lookup.RecordSearched for those that this node indexes, and indexes those that have the record.
 // No search waits for it.
-func (n *Node) shareSearchedAccounts(ctx context.Context) {
-	var failed time.Time
-	for {
-		begun := time.Now()
-		unrecorded, err := n.indexSearchedAccounts()
-		pause := max(minSearchedPause, searchedPauseFactor*time.Since(begun))
-		if time.Since(failed) >= searchedRetry {
-			err = errors.Join(err, n.recordSearchedAccounts(ctx, unrecorded))
-			if err != nil && ctx.Err() == nil {
-				n.log.Warn("could not share which accounts have a search index", "err", err)
-				failed = time.Now()
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(min(pause, maxSearchedPause)):
-		}
-	}
-}
-
-// indexSearchedAccounts starts to index the accounts that have the record. It returns the indexed
-// accounts that lack it.
-func (n *Node) indexSearchedAccounts() (unrecorded []mailstore.AccountID, err error) {
+func (n *Node) shareSearchedAccounts(ctx context.Context) (job.Result, error) {
+	begun := time.Now()
 	recorded, err := n.lookup.ListSearchedAccounts()
 	if err != nil {
-		return nil, fmt.Errorf("list the searched accounts: %w", err)
+		return job.Result{}, fmt.Errorf("list the searched accounts: %w", err)
 	}
 	indexed := n.search.Accounts()
-	wanted, wantedErr := n.selectIndexable(recorded, indexed)
-	unrecorded, unrecordedErr := n.selectIndexable(indexed, recorded)
-	errs := []error{wantedErr, unrecordedErr}
-	for _, id := range wanted {
-		errs = append(errs, n.search.Want(id))
-	}
-	return unrecorded, errors.Join(errs...)
+	accounts := job.NewBatch(ctx, "account", searchedLimit)
+	n.visitIndexable(accounts, recorded, indexed, func(_ context.Context, id mailstore.AccountID) error {
+		return n.search.Want(id)
+	})
+	pause := min(max(minSearchedPause, searchedPauseFactor*time.Since(begun)), maxSearchedPause)
+	n.visitIndexable(accounts, indexed, recorded, n.recordSearchedAccount)
+	return job.Result{Next: pause}, accounts.Err()
 }
 
-// selectIndexable returns the accounts that can have an index and are not in the sorted list except.
-// An account that cannot be read does not keep the others from being returned.
-func (n *Node) selectIndexable(ids, except []mailstore.AccountID) ([]mailstore.AccountID, error) {
-	var selected []mailstore.AccountID
-	var errs []error
+// visitIndexable calls visit for the accounts that can have an index and are not in the sorted list except.
+func (n *Node) visitIndexable(accounts *job.Batch, ids, except []mailstore.AccountID, visit func(context.Context, mailstore.AccountID) error) {
 	for _, id := range ids {
 		if _, found := slices.BinarySearch(except, id); found {
 			continue
 		}
-		ok, err := n.lookup.CanIndex(id)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("open account %s: %w", id, err))
-		}
-		if ok {
-			selected = append(selected, id)
-		}
+		accounts.Do(id, func(ctx context.Context) error {
+			ok, err := n.lookup.CanIndex(id)
+			if err != nil || !ok {
+				return err
+			}
+			return visit(ctx, id)
+		})
 	}
-	return selected, errors.Join(errs...)
 }
 
-// recordSearchedAccounts writes the record of some accounts. It stops if there is no majority.
-func (n *Node) recordSearchedAccounts(ctx context.Context, ids []mailstore.AccountID) error {
-	var errs []error
-	for _, id := range ids {
-		err := commit.ChangeAccountRecord(ctx, n.commit, id, lookup.RecordSearched, func(searched *bool) error {
-			*searched = true
-			return nil
-		})
-		if err != nil {
-			errs = append(errs, fmt.Errorf("write the record of account %s: %w", id, err))
-		}
-		if errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
-			break
-		}
-	}
-	return errors.Join(errs...)
+func (n *Node) recordSearchedAccount(ctx context.Context, id mailstore.AccountID) error {
+	return commit.ChangeAccountRecord(ctx, n.commit, id, lookup.RecordSearched, func(searched *bool) error {
+		*searched = true
+		return nil
+	})
 }

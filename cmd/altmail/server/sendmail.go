@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"os"
 
 	"altmail.se/altmail/frontend/admin"
@@ -37,12 +38,12 @@ func (n *Node) serveSendmail() {
 			}
 		},
 	}
-	n.startPickup(server, sendmail.FindSpool(path))
+	n.openSpool(server, sendmail.FindSpool(path))
 	n.serveHTTP(l, admin.NewHTTPServer(server, false))
 }
 
-// startPickup begins to queue the mail that altmail sendmail has kept.
-func (n *Node) startPickup(server *sendmail.Server, spool string) {
+// openSpool prepares the job that queues the mail that altmail sendmail has kept.
+func (n *Node) openSpool(server *sendmail.Server, spool string) {
 	p := &sendmail.Pickup{
 		Server:      server,
 		Spool:       spool,
@@ -50,10 +51,32 @@ func (n *Node) startPickup(server *sendmail.Server, spool string) {
 		Log:         n.log,
 		EraseWithin: n.eraseWithin,
 	}
-	err := p.Open()
-	if err != nil {
+	n.spool.pickup = p
+	if err := n.spool.open(); err != nil {
 		n.log.Error("could not open the spool of altmail sendmail", "err", err)
-		return
 	}
-	n.sender.runTask(p.Run)
+}
+
+// localSpool is the node's side of the mail that altmail sendmail keeps while the node is down.
+type localSpool struct {
+	pickup *sendmail.Pickup // nil without the socket; it is set before the job starts
+	isOpen bool
+}
+
+func (s *localSpool) exists() bool { return s.pickup != nil }
+
+func (s *localSpool) open() error {
+	if s.isOpen {
+		return nil
+	}
+	err := s.pickup.Open()
+	s.isOpen = err == nil
+	return err
+}
+
+func (s *localSpool) queueMail(ctx context.Context) error {
+	if err := s.open(); err != nil {
+		return err
+	}
+	return s.pickup.EmptySpool(ctx)
 }

@@ -48,13 +48,21 @@ func (n *Node) loadSettings() error {
 	return n.sender.clientErr
 }
 
-// followSettings applies changes of the cluster's settings, and of the file at SIGHUP.
-func (n *Node) followSettings() {
+// followHangups has the node's file and its certificate read again at each SIGHUP.
+func (n *Node) followHangups() {
 	hup := make(chan os.Signal, 1)
 	signal.Notify(hup, syscall.SIGHUP)
 	n.bg.Go(func() {
 		defer signal.Stop(hup)
-		n.settings.Run(n.ctx, hup)
+		for {
+			select {
+			case <-n.ctx.Done():
+				return
+			case <-hup:
+				n.settings.RequestReload()
+				n.reloadCert.Send()
+			}
+		}
 	})
 }
 

@@ -26,34 +26,36 @@ func (n *Node) Start() error {
 		return err
 	}
 	n.members.Start()
-	n.startTasks()
-	n.startMaintenance()
-	n.startJunkTraining()
-	n.followSettings()
-	n.runTask(func(ctx context.Context) { n.brake.Publish(ctx, n.provision.Closures.PauseAfterSkip, n.audit, n.log) })
+	n.runTask(n.bodies.Run)
+	n.followMailChanges()
+	n.followHangups()
+	api := n.newAdminAPI()
+	jobs := n.listJobs(api)
+	n.startNodeJobs(jobs.node)
 
 	// A node that was removed while it was down must not serve clients.
 	<-greeted
 	if n.local.Identity().Removed {
 		return removedError(n.cfg)
 	}
-	api := n.newAdminAPI()
 	n.web.HandleSecure(admin.RemotePath, api.Remote())
 	n.web.HandleSecure(billing.WebhookPath, n.billing)
 	if err := n.serveListeners(); err != nil {
 		return err
 	}
 	n.startSender()
-	n.runTask(n.dnsCheck.Run)
-	n.sender.runTask(func(ctx context.Context) { n.sweeper.Run(ctx, n.maySweepAccounts) })
 	if seed != nil {
 		n.awaitNewCluster(int(seed.MailGroups))
 	}
-	n.startAlerts(api)
-	return n.serveAdmin(api)
+	if err := n.serveAdmin(api); err != nil {
+		return err
+	}
+	n.startServiceJobs(jobs.service)
+	return nil
 }
 
 // runTask runs a task in the background. Its context ends with the node, and Stop waits for it.
+// Its panic ends the process. Work that repeats belongs in listJobs.
 func (n *Node) runTask(task func(context.Context)) {
 	n.bg.Go(func() { task(n.ctx) })
 }
@@ -89,21 +91,6 @@ func (n *Node) startMailGroups() error {
 	// All owners have replayed their records. The rest belong to groups that this node
 	// does not host.
 	return n.journal.Settle()
-}
-
-// startTasks starts the background work on mail, logins, certificates and keys.
-func (n *Node) startTasks() {
-	n.runTask(n.bodies.Run)
-	n.runTask(n.commit.NewDriver().Run)
-	n.runTask(n.offload.Run)
-	n.runTask(n.trace.Run)
-	n.runTask(n.recorder.Run)
-	n.runTask(func(ctx context.Context) { n.conns.WatchRevoked(ctx, n.lookup) })
-	n.bg.Go(n.renewCertificate)
-	n.bg.Go(n.reloadCertificate)
-	n.runTask(n.acme.Run)
-	n.runTask(n.unlock.RefreshReceipt)
-	n.runTask(n.keys.Run)
 }
 
 func (n *Node) newAdminAPI() *admin.Server {

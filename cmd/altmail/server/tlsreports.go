@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -20,7 +21,7 @@ import (
 )
 
 // flushTime is how long a stopping node tries to store its counts for reports.
-const flushTime = 2 * time.Second
+const flushTime = 4 * time.Second
 
 // reportConfig connects a kind of daily report to the node.
 func (n *Node) reportConfig(enabled func(*config.Config) bool) report.Config {
@@ -44,18 +45,12 @@ func (n *Node) newReporter(client smtpclient.Config) *tlsrpt.Reporter {
 	})
 }
 
-// reporter counts events and mails daily reports of them.
-type reporter interface {
-	Run(context.Context)
-	Flush(context.Context) error
-}
-
-// runReports runs a reporter until the sender stops, and then stores its counts.
-func (n *Node) runReports(r reporter) {
-	r.Run(n.sender.ctx)
+// flushReports stores the counts of a node that stops sending.
+func (n *Node) flushReports() {
 	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
 	defer cancel()
-	if err := r.Flush(ctx); err != nil {
+	err := errors.Join(n.sender.reports.Flush(ctx), n.policy.reports.Flush(ctx))
+	if err != nil {
 		n.log.Info("reports will omit this node's last counts", "err", err)
 	}
 }

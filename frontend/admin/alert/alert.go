@@ -5,24 +5,30 @@
 // lines together with the mail that reports it, and then queues that mail under a stored
 // operation id, so a new leader neither loses nor repeats it. A cluster that cannot commit
 // cannot queue either: then one node sends directly, and adds its lines to the record later.
+// While the job of the node that should send fails or hangs, the other nodes send too.
 package alert
 
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
+// JobName names the job that calls Mailer.Step at each Tick.
+const JobName = "alerts"
+
+// Tick is the pause between two steps.
+const Tick = 3 * time.Second
+
 const (
-	tick = 3 * time.Second
 	// A line must be present or absent for the grace period, which a restart or a join is not.
 	// Lines that are within together of it join the same mail.
 	grace    = 30 * time.Second
@@ -89,10 +95,10 @@ type Config struct {
 	Queue func(ctx context.Context, to string, m *Mail) error
 	// SendDirectly sends a mail without the queue.
 	SendDirectly func(ctx context.Context, to string, m *Mail) error
-	// Outage is the last value that SaveOutage got. SaveOutage(nil) deletes it.
+	// Outage is the last value that SaveOutage got. SaveOutage(nil) deletes it. A Mailer without
+	// SaveOutage leaves outages to another one.
 	Outage     *Outage
 	SaveOutage func(*Outage) error
-	Log        *slog.Logger
 }
 
 // Mailer watches the status on one node.
@@ -107,25 +113,24 @@ type Mailer struct {
 // New returns a Mailer.
 func New(c Config) *Mailer { return &Mailer{Config: c} }
 
-// Run works until ctx ends.
-func (m *Mailer) Run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-cluster.Tick(tick):
-		}
-		if err := m.step(ctx, time.Now()); err != nil && ctx.Err() == nil {
-			m.Log.Warn("could not mail the status to provider.contact; will try again", "err", err)
-		}
-	}
+// Step reads the status, and sends the mail that is due.
+func (m *Mailer) Step(ctx context.Context) (job.Result, error) {
+	now := time.Now()
+	err := m.step(ctx, now)
+	// The status is watched at the same pace while a mail waits for its next attempt.
+	return job.Result{Idle: now.Before(m.retry), Next: Tick}, err
+}
+
+// ForgetStatus begins all grace periods again. It is for a time in which the status is not watched.
+func (m *Mailer) ForgetStatus() {
+	m.present = nil
+	m.absent = nil
 }
 
 func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	contact := m.Contact()
 	if contact == "" {
-		m.present = nil
-		m.absent = nil
+		m.ForgetStatus()
 		m.stuck = time.Time{}
 		return nil
 	}
@@ -146,8 +151,7 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	known.inheritLines(former, contact)
 	lines := status.indexLines()
 	if status.Stuck {
-		m.present = nil
-		m.absent = nil
+		m.ForgetStatus()
 		return m.reportOutage(ctx, now, contact, status, known)
 	}
 	m.stuck = time.Time{}
@@ -155,7 +159,8 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 		return err
 	}
 	m.observe(now, status, lines, known)
-	if !m.Leads() || now.Before(m.retry) {
+	isSender := m.Leads() || status.hasBrokenMailer(status.Leader)
+	if !isSender || now.Before(m.retry) {
 		return nil
 	}
 	if err := m.settleFormerRecord(ctx, now, contact, status, former); err != nil {
@@ -324,7 +329,7 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 	}
 	isDue := now.Sub(m.stuck) >= grace && !now.Before(m.retry)
 	isMailed := m.Outage != nil && m.Outage.Mailed
-	if !isDue || isMailed || !status.isFirst() {
+	if !isDue || isMailed || !status.isFirst() || m.SaveOutage == nil {
 		return nil
 	}
 	if l := known.Lines[outageKey]; l.isOpen() && l.Begins >= flapAt {

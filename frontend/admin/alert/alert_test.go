@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -98,7 +99,7 @@ func (w *world) pass(d time.Duration, lines ...string) {
 	for _, text := range lines {
 		w.status.Conditions = append(w.status.Conditions, w.makeCondition(text))
 	}
-	for end := w.now.Add(d); w.now.Before(end); w.now = w.now.Add(max(tick, d/100)) {
+	for end := w.now.Add(d); w.now.Before(end); w.now = w.now.Add(max(Tick, d/100)) {
 		for _, m := range w.nodes {
 			if err := m.step(w.t.Context(), w.now); err != nil && w.refusal == nil && w.offline == nil {
 				w.t.Fatal(err)
@@ -305,5 +306,34 @@ func TestGolden(t *testing.T) {
 		`"outbox":{"id":"id","date":180,"subject":"Resolved: a","body":"x"},"mailed":[1],"inherited":{"k":2}},{"lines":null,"mailed":true}]`
 	if err != nil || string(got) != want {
 		t.Errorf("%s, %v", got, err)
+	}
+}
+
+// The mailer of n0, which leads and is the first node, takes no steps.
+func TestAnotherNodeTakesOver(t *testing.T) {
+	for _, c := range []struct {
+		broken      condition.Condition
+		hasMajority bool
+		want        []string
+	}{
+		{job.Failing.New(JobName, "broken"), true, []string{"Problem: broken"}},
+		{job.Overdue.New(JobName, "broken"), true, []string{"Problem: broken"}},
+		{job.Overdue.New(JobName, "broken"), false, []string{"direct Problem"}},
+		{job.Overdue.New("scrub", "broken"), true, nil},
+		{job.Overdue.New("scrub", "broken"), false, nil},
+	} {
+		w := newWorld(t)
+		w.status = NewStatus(&adminpb.ClusterStatusResponse{
+			Nodes:  []*adminpb.NodeStatus{{Id: "a", Name: "n0", Reachable: true, Leads: 1}, {Id: "b", Name: "n1", Reachable: true}},
+			Groups: []*adminpb.GroupStatus{{Leader: "a", HasMajority: c.hasMajority, Replicas: []*adminpb.ReplicaStatus{{}}}},
+		})
+		w.status.Conditions = []condition.Condition{c.broken.WithNode("n0")}
+		for range 40 {
+			w.now = w.now.Add(Tick)
+			if err := w.nodes[1].step(t.Context(), w.now); err != nil {
+				t.Fatal(err)
+			}
+		}
+		w.expect(c.want...)
 	}
 }

@@ -9,12 +9,14 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // Status is the cluster's status as one node sees it.
 type Status struct {
 	Self       string
+	Leader     string                // of the directory, or empty
 	Up, Down   []string              // names of nodes
 	Uncoded    []string              // those of Up that run version 0.1.0
 	Conditions []condition.Condition // without notes
@@ -37,7 +39,9 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 		})
 	}
 	leaders := uint32(0)
+	names := map[string]string{}
 	for _, n := range r.Nodes {
+		names[n.Id] = n.Name
 		if n.Id == r.Self {
 			s.Self = n.Name
 		}
@@ -55,12 +59,26 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 		// A node that has just joined knows no replicas.
 		if g.Group == uint32(cluster.Directory) && len(g.Replicas) > 0 {
 			s.Stuck = !g.HasMajority || leaders == 0
+			s.Leader = names[g.Leader]
 		}
 	}
 	return s
 }
 
-func (s Status) isFirst() bool { return len(s.Up) > 0 && slices.Min(s.Up) == s.Self }
+// IsOwnFailure reports whether a condition says that the job JobName fails or hangs.
+func IsOwnFailure(c condition.Condition) bool {
+	return c.Subject == JobName && (c.Code == job.Failing.Code || c.Code == job.Overdue.Code)
+}
+
+func (s Status) hasBrokenMailer(node string) bool {
+	return slices.ContainsFunc(s.Conditions, func(c condition.Condition) bool { return c.Node == node && IsOwnFailure(c) })
+}
+
+// isFirst reports whether no node before this one answers and can mail.
+func (s Status) isFirst() bool {
+	goesBefore := func(node string) bool { return node < s.Self && !s.hasBrokenMailer(node) }
+	return slices.Contains(s.Up, s.Self) && !slices.ContainsFunc(s.Up, goesBefore)
+}
 
 // hidesLine reports whether a line may be absent only because a node is down.
 func (s Status) hidesLine(l line) bool {

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"net"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -75,11 +77,13 @@ type loginEvent struct {
 type Recorder struct {
 	s       *Service
 	waiting chan loginEvent
+	wake    job.Signal
+	pace    *rate.Limiter
 	seen    *lru.Cache[loginKey, time.Time]
 	limits  *lru.Cache[mailstore.AccountID, *rate.Limiter]
 }
 
-// NewRecorder returns a Recorder that waits for Run.
+// NewRecorder returns a Recorder whose Step is to run as a job.
 func (s *Service) NewRecorder() (*Recorder, error) {
 	seen, err := lru.New[loginKey, time.Time](maxRemembered)
 	if err != nil {
@@ -89,7 +93,14 @@ func (s *Service) NewRecorder() (*Recorder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Recorder{s: s, waiting: make(chan loginEvent, maxWaiting), seen: seen, limits: limits}, nil
+	return &Recorder{
+		s:       s,
+		waiting: make(chan loginEvent, maxWaiting),
+		wake:    job.NewSignal(),
+		pace:    rate.NewLimiter(writesPerSecond, accountBurst),
+		seen:    seen,
+		limits:  limits,
+	}, nil
 }
 
 // RecordLogin notes a successful login. It does not block.
@@ -117,24 +128,36 @@ func (r *Recorder) RecordLogin(protocol string, remote net.Addr, id sasl.Identit
 	r.seen.Add(e.loginKey, e.time)
 	select {
 	case r.waiting <- e:
+		r.wake.Send()
 	default:
 		r.seen.Remove(e.loginKey)
 	}
 }
 
-// Run writes until ctx ends.
-func (r *Recorder) Run(ctx context.Context) {
-	pace := rate.NewLimiter(writesPerSecond, accountBurst)
-	for pace.Wait(ctx) == nil {
-		select {
-		case <-ctx.Done():
-		case e := <-r.waiting:
-			if err := r.writeLogin(ctx, e); err != nil {
-				r.seen.Remove(e.loginKey)
-				r.s.Log.Debug("could not record a login", "account", e.account, "err", err)
+// Wakeups returns the channel that signals work for Step.
+func (r *Recorder) Wakeups() <-chan struct{} { return r.wake }
+
+// Step writes the logins that wait. One that fails is recorded when it recurs.
+func (r *Recorder) Step(ctx context.Context) (job.Result, error) {
+	count := len(r.waiting)
+	accounts := job.NewBatch(ctx, "account", time.Minute)
+	for range count {
+		e := <-r.waiting
+		isWritten := accounts.Do(e.account, func(ctx context.Context) error {
+			if err := r.pace.Wait(ctx); err != nil {
+				return err
 			}
+			err := r.writeLogin(ctx, e)
+			if errors.Is(err, mailstore.ErrNoAccount) {
+				return nil // it has been erased meanwhile
+			}
+			return err
+		})
+		if !isWritten {
+			r.seen.Remove(e.loginKey)
 		}
 	}
+	return job.Result{Idle: count == 0}, accounts.Err()
 }
 
 func (r *Recorder) writeLogin(ctx context.Context, e loginEvent) error {

@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/queue/domaintable"
 )
 
@@ -23,6 +24,10 @@ const (
 	// MaxRows bounds the rows in a node's memory.
 	MaxRows  = 10_000
 	parallel = 8 // DNS lookups or uploads at once
+	// retryEvery is the pause after a failure that is not another domain's.
+	retryEvery = 10 * time.Minute
+	// domainLimit bounds the time for mailing one report.
+	domainLimit = 2 * time.Minute
 )
 
 // Config connects a Reporter to its node.
@@ -95,13 +100,18 @@ type Reporter[R Row] struct {
 	kind  Kind[R]
 	table *domaintable.Table[sums[R]]
 
+	// Only StepHourly uses these fields.
+	offset         time.Duration // from the full hour; it keeps the nodes' writes apart
+	due            time.Time     // by the monotonic clock
+	failedAsLeader bool
+
 	mu     sync.Mutex
 	counts map[Subject][]R
 	rows   int
 	lost   int64 // events that the limits have excluded since the last merge
 }
 
-// New returns a Reporter. The caller runs Run, and calls Flush at shutdown.
+// New returns a Reporter. The caller runs StepHourly as a job, and calls Flush at shutdown.
 func New[R Row](cfg Config, kind Kind[R]) *Reporter[R] {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -109,6 +119,7 @@ func New[R Row](cfg Config, kind Kind[R]) *Reporter[R] {
 	return &Reporter[R]{
 		cfg:    cfg,
 		kind:   kind,
+		offset: time.Minute + rand.N(10*time.Minute),
 		table:  domaintable.New[sums[R]](cfg.Store, kind.Name),
 		counts: map[Subject][]R{},
 	}
@@ -136,21 +147,30 @@ func (r *Reporter[R]) addCounts(of Subject, more ...R) {
 	}
 }
 
-// Run merges and reports shortly after every full hour, until ctx ends.
-func (r *Reporter[R]) Run(ctx context.Context) {
-	offset := time.Minute + rand.N(10*time.Minute) // keeps the nodes' writes apart
-	for {
-		now := r.cfg.Now()
-		next := now.Add(-offset).Truncate(time.Hour).Add(time.Hour + offset)
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(next.Sub(now)):
-		}
-		if err := r.Step(ctx); err != nil && ctx.Err() == nil {
-			r.cfg.Log.Warn("could not store or send all reports", "kind", r.kind.Name, "err", err)
-		}
+// StepHourly calls Step shortly after every full hour, and sooner after a failure of this cluster.
+// A leader that has failed also calls it when it stops leading, because that ends its failure.
+func (r *Reporter[R]) StepHourly(ctx context.Context) (job.Result, error) {
+	if r.due.IsZero() {
+		r.due = r.findNextHour()
 	}
+	isRelieved := r.failedAsLeader && !r.cfg.Leader()
+	if time.Now().Before(r.due) && !isRelieved {
+		return job.Result{Idle: true}, nil
+	}
+	r.due = time.Now().Add(retryEvery) // also after a panic
+	err := r.Step(ctx)
+	hasFailed := err != nil && !job.IsTolerated(err)
+	r.failedAsLeader = hasFailed && r.cfg.Leader()
+	if !hasFailed {
+		r.due = r.findNextHour()
+	}
+	return job.Result{}, err
+}
+
+func (r *Reporter[R]) findNextHour() time.Time {
+	now := r.cfg.Now()
+	next := now.Add(-r.offset).Truncate(time.Hour).Add(time.Hour + r.offset)
+	return time.Now().Add(next.Sub(now))
 }
 
 // Step merges this node's counts and sends the reports that are due.
@@ -203,7 +223,7 @@ func (r *Reporter[R]) sortIntoShards(ctx context.Context, counts map[Subject][]R
 	dnsCtx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
 	for of, rows := range counts {
-		lookups.Go(func() error {
+		sortTally := func() error {
 			if filter && dnsCtx.Err() == nil && r.wantsNoReport(dnsCtx, of.Domain) {
 				return nil
 			}
@@ -215,7 +235,8 @@ func (r *Reporter[R]) sortIntoShards(ctx context.Context, counts map[Subject][]R
 			defer mu.Unlock()
 			shards[i] = append(shards[i], Tally[R]{of, rows})
 			return nil
-		})
+		}
+		lookups.Go(func() error { return boundary.Run(boundary.Reports, sortTally) })
 	}
 	err := lookups.Wait()
 	return shards, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"net/url"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/notice"
 	"altmail.se/altmail/frontend/queue/domaintable"
 )
@@ -23,18 +25,16 @@ import (
 const reportHour = 2
 
 // sendReports sends yesterday's reports if this node is the leader. A shard that fails holds up
-// no other. The first error is returned.
+// no other. The failures of other domains' servers are tolerated.
 func (r *Reporter[R]) sendReports(ctx context.Context) error {
-	var first error
+	shards := job.NewBatch(ctx, "shard", 0) // Step has a timeout
 	for i := range domaintable.Count {
 		if !r.cfg.Leader() || ctx.Err() != nil {
 			break
 		}
-		if err := r.reportShard(ctx, i); err != nil && first == nil {
-			first = err
-		}
+		shards.Do(i, func(ctx context.Context) error { return r.reportShard(ctx, i) })
 	}
-	return first
+	return shards.Err()
 }
 
 // reportShard sends the reports of one shard that are due, and removes their tallies.
@@ -58,11 +58,7 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	uploadErr := r.uploadReports(ctx, from, removed, mailed)
-	if mailErr != nil {
-		return mailErr
-	}
-	return uploadErr
+	return errors.Join(mailErr, job.Tolerate(r.uploadReports(ctx, from, removed, mailed)))
 }
 
 // closeDay returns the tallies of a shard that are due. It first closes their day, which fixes
@@ -97,24 +93,23 @@ func (r *Reporter[R]) changeShard(ctx context.Context, i int, edit func(*sums[R]
 // mailedReports maps each report that was mailed to its destinations that await an upload.
 type mailedReports map[Subject][]*url.URL
 
-// mailReports mails all reports that it can. It returns those, and the first error.
+// mailReports mails all reports that it can. It returns those, also with an error.
 func (r *Reporter[R]) mailReports(ctx context.Context, from string, due []Tally[R]) (mailedReports, error) {
-	var first error
+	reports := job.NewBatch(ctx, "report", domainLimit)
 	mailed := mailedReports{}
-	for _, t := range due {
-		err := boundary.Run(boundary.Reports, func() error {
-			uploads, err := r.mailReport(ctx, from, t)
-			if err != nil {
-				return err
-			}
-			mailed[t.Subject] = uploads
-			return nil
+	for i, t := range due {
+		reports.Do(i, func(ctx context.Context) error {
+			return boundary.Run(boundary.Reports, func() error {
+				uploads, err := r.mailReport(ctx, from, t)
+				if err != nil {
+					return err
+				}
+				mailed[t.Subject] = uploads
+				return nil
+			})
 		})
-		if err != nil && first == nil {
-			first = err
-		}
 	}
-	return mailed, first
+	return mailed, reports.Err()
 }
 
 // removeTallies removes the tallies of mailed reports from a shard, and returns those that it found.
@@ -151,7 +146,10 @@ func (r *Reporter[R]) uploadReports(ctx context.Context, from string, tallies []
 
 // mailReport queues a report for the domain's mailto destinations and returns the others.
 func (r *Reporter[R]) mailReport(ctx context.Context, from string, t Tally[R]) (uploads []*url.URL, err error) {
-	req, incomplete := r.kind.Request(ctx, t.Domain)
+	// Slow name servers of the domain must not look like a hang of this node.
+	dnsCtx, cancel := context.WithTimeout(ctx, domainLimit/2)
+	defer cancel()
+	req, incomplete := r.kind.Request(dnsCtx, t.Domain)
 	for _, to := range req.To {
 		if to.Scheme != "mailto" {
 			uploads = append(uploads, to)
@@ -169,7 +167,7 @@ func (r *Reporter[R]) mailReport(ctx context.Context, from string, t Tally[R]) (
 			return nil, err
 		}
 	}
-	return uploads, incomplete
+	return uploads, job.Tolerate(incomplete)
 }
 
 // Letter holds the parts of a report mail that depend on its kind.

@@ -1,7 +1,6 @@
 package junk
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -109,17 +108,10 @@ func TestBrokenFilters(t *testing.T) {
 	}
 }
 
-func TestRunFindsAbsentFilter(t *testing.T) {
+func TestProbeFindsAbsentFilter(t *testing.T) {
 	j := newWorld(t).judge(func(c *Config) { c.Rspamd = "unix:" + filepath.Join(t.TempDir(), "none") })
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	go func() {
-		for failing := false; !failing && ctx.Err() == nil; <-time.After(time.Millisecond) {
-			failing = j.Stats().Filters[0].Failing
-		}
-		cancel()
-	}()
-	if j.Run(ctx); !j.Stats().Filters[0].Failing {
+	j.ProbeChecks(t.Context())
+	if !j.Stats().Filters[0].Failing {
 		t.Error("the filter counts as working")
 	}
 }

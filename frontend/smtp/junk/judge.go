@@ -152,7 +152,8 @@ type check interface {
 // watched is a check with the result of its last use.
 type watched struct {
 	check
-	name string
+	name      string
+	wasProbed bool // only ProbeChecks uses it
 
 	mu       sync.Mutex
 	failing  bool
@@ -513,32 +514,17 @@ func (j *Judge) recordCheck(w *watched, err error) {
 	}
 }
 
-// probeEvery is the interval between probes of a failing check.
-const probeEvery = 10 * time.Second
-
-// Run probes each check once, and later the failing ones, so that Stats is right even
-// while no mail arrives. It returns when ctx ends.
-func (j *Judge) Run(ctx context.Context) {
-	var wg sync.WaitGroup
+// ProbeChecks probes each check at its first call, and later the failing ones, so that Stats is
+// right even while no mail arrives. It must not run beside itself.
+func (j *Judge) ProbeChecks(ctx context.Context) {
+	var probes boundary.Group
 	for _, w := range slices.Concat(j.filters, j.lists) {
-		wg.Go(func() { j.watchCheck(ctx, w) })
-	}
-	wg.Wait()
-}
-
-// watchCheck probes a check at once, and again whenever it fails, until ctx ends.
-func (j *Judge) watchCheck(ctx context.Context, w *watched) {
-	j.probeCheck(ctx, w)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(probeEvery):
-		}
-		if w.health().Failing {
-			j.probeCheck(ctx, w)
+		if !w.wasProbed || w.health().Failing {
+			w.wasProbed = true
+			probes.Go(func() { j.probeCheck(ctx, w) })
 		}
 	}
+	probes.Wait()
 }
 
 func (j *Judge) probeCheck(ctx context.Context, w *watched) {

@@ -13,15 +13,14 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 const (
-	// trainEvery is the interval between looks for new lessons. After failures it doubles
-	// up to maxPause.
-	trainEvery = time.Second
-	maxPause   = time.Minute
+	// groupLimit is how long the lessons of one group may take without progress.
+	groupLimit = 2 * learnTimeout
 	// giveUpAfter is how long one lesson may hold up the others while rspamd is reachable.
 	giveUpAfter = time.Hour
 	// maxLesson is the size of the largest message that is taught.
@@ -75,43 +74,21 @@ func (t *Trainer) Stats() TrainerStats {
 	return t.stats
 }
 
-// Run trains until ctx ends.
-func (t *Trainer) Run(ctx context.Context) {
-	pause := trainEvery
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
-		}
-		err := t.teachLessons(ctx)
-		if err != nil {
-			pause = min(2*pause, maxPause)
-		} else {
-			pause = trainEvery
-		}
-		t.mu.Lock()
-		if err != nil && t.stats.Err == nil && ctx.Err() == nil {
-			t.cfg.Log.Warn("junk: could not train rspamd; it catches up later", "err", err)
-		}
-		t.stats.Err = err
-		t.mu.Unlock()
-	}
-}
-
-// teachLessons teaches all new lessons and returns the first error.
-func (t *Trainer) teachLessons(ctx context.Context) (first error) {
+// TeachLessons teaches all new lessons. Its errors are tolerated, because Stats reports them.
+func (t *Trainer) TeachLessons(ctx context.Context) error {
+	groups := job.NewBatch(ctx, "group", groupLimit)
 	for _, g := range t.cfg.Groups() {
-		err := t.teachGroup(ctx, g)
-		if first == nil {
-			first = err
-		}
+		groups.Do(g, func(ctx context.Context) error { return t.teachGroup(ctx, g) })
 	}
-	return first
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.stats.Err = groups.Err()
+	return job.Tolerate(t.stats.Err)
 }
 
 func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 	for {
+		job.ReportProgress(ctx)
 		if err := t.saveProgress(); err != nil {
 			return err
 		}

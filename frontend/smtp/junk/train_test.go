@@ -65,7 +65,7 @@ func (s *school) start() *Trainer {
 
 func (s *school) round(t *Trainer, ok bool, want string) {
 	s.Helper()
-	err := t.teachLessons(s.Context())
+	err := t.TeachLessons(s.Context())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if got := strings.Join(s.lessons, ", "); got != want || ok != (err == nil) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session/auth"
@@ -315,7 +316,7 @@ func TestHistory(t *testing.T) {
 		recorder.RecordLogin("imap", &net.TCPAddr{IP: net.IPv4(192, 0, 2, byte(i/10))}, id)
 	}
 	before, _ := s.Directory().Applied()
-	wg.Go(func() { recorder.Run(ctx) })
+	wg.Go(func() { <-new(job.Runner).Start(ctx, job.Job{Step: recorder.Step, Wake: recorder.Wakeups()}) })
 	for len(must(access.ReadHistory(s.open(anna))).Recent) < 20 {
 		runtime.Gosched()
 	}

@@ -53,7 +53,7 @@ func (m *Manager) List(ctx context.Context, current bool) (*adminpb.ListSettings
 	return Describe(m.applied.Load().merged), nil
 }
 
-// Sync applies all changes of settings that were acknowledged. It needs a majority, and Run.
+// Sync applies all changes of settings that were acknowledged. It needs a majority.
 func (m *Manager) Sync(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*applyWait)
 	defer cancel()
@@ -61,13 +61,7 @@ func (m *Manager) Sync(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	done := make(chan error, 1)
-	select {
-	case m.syncs <- done:
-		return <-done
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return m.Step(ctx)
 }
 
 func invalidArgument(err error) error { return connect.NewError(connect.CodeInvalidArgument, err) }

@@ -4,17 +4,17 @@
 package settings
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/mailstore/audit"
@@ -38,7 +38,7 @@ type state struct {
 	warnings     []condition.Condition
 }
 
-// Manager holds the configuration in effect. Set its exported fields, then call Load and Run.
+// Manager holds the configuration in effect. Set its exported fields, then call Load, and run Step as a job.
 type Manager struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
@@ -52,10 +52,15 @@ type Manager struct {
 	ListContactNotes func(ctx context.Context, address string) []condition.Condition
 	Log              *slog.Logger
 
-	loaded    bool // Load was called
-	appliers  []func(*config.Config) error
-	wake      chan struct{}
-	syncs     chan chan<- error // each gets the result of an update
+	loaded       bool // Load was called
+	appliers     []func(*config.Config) error
+	wake         job.Signal
+	reloadWanted atomic.Bool
+	// updating is a lock that can be waited for with a context. It guards pending, which is a file
+	// that is not fully applied yet.
+	updating chan struct{}
+	pending  *config.Config
+
 	merged    atomic.Pointer[config.Config]
 	applied   atomic.Pointer[state] // follows merged when the appliers have returned
 	badFile   atomic.Bool           // the last reload failed
@@ -64,7 +69,7 @@ type Manager struct {
 
 // New returns a Manager whose configuration is the file alone.
 func New(file *config.Config) *Manager {
-	m := &Manager{wake: make(chan struct{}, 1), syncs: make(chan chan<- error)}
+	m := &Manager{wake: job.NewSignal(), updating: make(chan struct{}, 1)}
 	m.merged.Store(file)
 	m.applied.Store(&state{file: file, merged: file})
 	return m
@@ -76,7 +81,7 @@ func (m *Manager) Current() *config.Config { return m.merged.Load() }
 // Follow has apply called with the configuration in effect, and again after each change. The first
 // call is made by Load, or at once if that has run. The calls of all such functions are made one
 // at a time, in the order of Follow. Their errors become warnings of the node. Follow must not be
-// called once Run has begun.
+// called once Step or Sync may run.
 func (m *Manager) Follow(apply func(*config.Config) error) {
 	m.appliers = append(m.appliers, apply)
 	if m.loaded {
@@ -174,42 +179,42 @@ func describeValue(s config.Setting, value string) string {
 	return value
 }
 
-// Kick makes Run look for new settings. It does not block.
+// Kick makes Step look for new settings. It does not block.
 func (m *Manager) Kick() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
+	m.wake.Send()
 }
 
-// Run applies changes of the cluster's settings, and of the file at each signal from reload,
-// until ctx ends.
-func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
-	failing := false // the last update failed
+// RequestReload makes Step read the node's file again. It does not block.
+func (m *Manager) RequestReload() {
+	m.reloadWanted.Store(true)
 	m.Kick()
-	for {
-		file := m.applied.Load().file
-		force := failing
-		select {
-		case <-ctx.Done():
-			return
-		case <-m.wake:
-		case done := <-m.syncs:
-			done <- m.update(file, false)
-		case <-reload:
-			next, ok := m.reloadFile(file)
-			if !ok {
-				continue
-			}
-			file = next
-			force = true
-		}
-		err := m.update(file, force)
-		if err != nil && !failing && !errors.Is(err, cluster.ErrStopped) {
-			m.Log.Error("could not read the cluster's settings; the old ones stay in effect", "err", err)
-		}
-		failing = err != nil
+}
+
+// Wakeups returns the channel that signals work for Step.
+func (m *Manager) Wakeups() <-chan struct{} { return m.wake }
+
+// Step applies changes of the cluster's settings, and of the file after RequestReload. After an
+// error, the old settings stay in effect.
+func (m *Manager) Step(ctx context.Context) error {
+	select {
+	case m.updating <- struct{}{}:
+		defer func() { <-m.updating }()
+	case <-ctx.Done():
+		return ctx.Err()
 	}
+	file := m.applied.Load().file
+	if m.reloadWanted.Swap(false) {
+		if next, ok := m.reloadFile(file); ok {
+			m.pending = next
+		}
+	}
+	force := m.pending != nil
+	m.pending = cmp.Or(m.pending, file)
+	if err := m.update(m.pending, force); err != nil {
+		return job.Tolerate(err) // badRecord has a condition of its own
+	}
+	m.pending = nil
+	return nil
 }
 
 // reloadFile reads the node's file again, and logs the outcome.

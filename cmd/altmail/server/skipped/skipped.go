@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cmd/altmail/server/settings"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -108,13 +109,10 @@ func (b *Brake) HasNotes() bool {
 	return len(b.notes) > 0 && !b.published.Load()
 }
 
-// Publish pauses erasure, and moves the notes into the audit log and the setting. It returns when
-// that is done or ctx ends. If these very commands are deferred, the notes stay until the operator
-// empties them. An empty note defers nothing, but still pauses erasure.
-func (b *Brake) Publish(ctx context.Context, pauseErasure func(context.Context) error, records *audit.Log, log *slog.Logger) {
-	if len(b.notes) == 0 {
-		return
-	}
+// NewPublisher returns the step that pauses erasure, and moves the notes into the audit log and the
+// setting. After a failure it continues where it was. If these very commands are deferred, the notes
+// stay until the operator empties them. An empty note defers nothing, but still pauses erasure.
+func (b *Brake) NewPublisher(pauseErasure func(context.Context) error, records *audit.Log, log *slog.Logger) job.Step {
 	steps := []func(context.Context) error{pauseErasure}
 	for entry, kinds := range b.notes {
 		log.Warn("the operator has skipped a log entry; commands of its kind are deferred", "entry", entry, "kinds", kinds)
@@ -127,22 +125,20 @@ func (b *Brake) Publish(ctx context.Context, pauseErasure func(context.Context) 
 		steps = append(steps, func(ctx context.Context) error { return records.Write(ctx, event) })
 	}
 	steps = append(steps, b.extendSetting, b.removeNotes)
-	for len(steps) > 0 {
-		limited, cancel := context.WithTimeout(ctx, 10*time.Second)
-		err := steps[0](limited)
-		cancel()
-		if err == nil {
+	return func(ctx context.Context) (job.Result, error) {
+		for len(b.notes) > 0 && len(steps) > 0 {
+			limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+			err := steps[0](limited)
+			cancel()
+			if errors.Is(err, commit.ErrDeferred) {
+				return job.Result{}, job.Tolerate(err) // the notes have a condition of their own
+			}
+			if err != nil {
+				return job.Result{}, err
+			}
 			steps = steps[1:]
-			continue
 		}
-		if ctx.Err() != nil || errors.Is(err, commit.ErrDeferred) {
-			return
-		}
-		log.Info("could not record a skipped entry yet", "err", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		return job.Result{}, nil
 	}
 }
 

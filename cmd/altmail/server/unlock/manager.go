@@ -108,23 +108,8 @@ func (m *Manager) listPeerAddrs() ([]string, error) {
 	return out, nil
 }
 
-// RefreshReceipt keeps the addresses in this node's receipt current, until ctx ends.
-func (m *Manager) RefreshReceipt(ctx context.Context) {
-	t := time.NewTicker(time.Minute)
-	defer t.Stop()
-	for {
-		if err := m.updateReceipt(); err != nil {
-			m.Log.Error("could not update this node's unlock receipt", "err", err)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		}
-	}
-}
-
-func (m *Manager) updateReceipt() error {
+// RefreshReceipt brings the addresses in this node's receipt up to date.
+func (m *Manager) RefreshReceipt(context.Context) error {
 	addrs, err := m.listPeerAddrs()
 	if err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore/audit"
 )
 
@@ -17,10 +18,12 @@ import (
 type Damage struct {
 	log *slog.Logger
 
+	recorded time.Time // only RecordFindings uses it
+
 	mu    sync.Mutex
 	count map[group.AlarmKind]uint64
 	todo  map[finding]struct{} // to be recorded
-	wake  chan struct{}
+	wake  job.Signal
 }
 
 // finding is one audit record. Repeats within a minute are merged.
@@ -49,7 +52,7 @@ func NewDamage(log *slog.Logger) *Damage {
 	for _, k := range damageKinds {
 		count[k] = 0
 	}
-	return &Damage{log: log, count: count, todo: map[finding]struct{}{}, wake: make(chan struct{}, 1)}
+	return &Damage{log: log, count: count, todo: map[finding]struct{}{}, wake: job.NewSignal()}
 }
 
 // Add is called for each damage found on this node and each repair. It does not
@@ -59,10 +62,7 @@ func (d *Damage) Add(kind group.AlarmKind, g cluster.GroupID) {
 	defer d.mu.Unlock()
 	d.count[kind]++
 	d.todo[finding{kind, g}] = struct{}{}
-	select {
-	case d.wake <- struct{}{}:
-	default:
-	}
+	d.wake.Send()
 }
 
 // HandleAlarm handles a group's alarms, of which only some report damage.
@@ -72,26 +72,28 @@ func (d *Damage) HandleAlarm(a group.Alarm) {
 	}
 }
 
-// recordFindings writes findings and repairs to the audit log as soon as the cluster
-// accepts them.
-func (d *Damage) recordFindings(ctx context.Context, write func(context.Context, audit.Event) error) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-d.wake:
-		}
-		for f := range d.takeFindings() {
-			for f.record(ctx, write) != nil {
-				if !cluster.Sleep(ctx, time.Second) {
-					return
-				}
-			}
-		}
-		if !cluster.Sleep(ctx, time.Minute) {
-			return
+// Wakeups returns the channel that signals work for RecordFindings.
+func (d *Damage) Wakeups() <-chan struct{} { return d.wake }
+
+// RecordFindings is the step that writes findings and repairs to the audit log. Those that fail stay
+// for the next step.
+func (d *Damage) RecordFindings(ctx context.Context, write func(context.Context, audit.Event) error) (job.Result, error) {
+	if left := time.Minute - time.Since(d.recorded); left > 0 {
+		return job.Result{Idle: true, Next: left}, nil
+	}
+	todo := d.takeFindings()
+	groups := job.NewBatch(ctx, "group", 2*time.Minute)
+	for f := range todo {
+		isRecorded := groups.Do(f.group, func(ctx context.Context) error { return f.record(ctx, write) })
+		if !isRecorded {
+			d.keepFinding(f)
 		}
 	}
+	err := groups.Err()
+	if err == nil && len(todo) > 0 {
+		d.recorded = time.Now()
+	}
+	return job.Result{}, err
 }
 
 func (d *Damage) takeFindings() map[finding]struct{} {
@@ -100,6 +102,12 @@ func (d *Damage) takeFindings() map[finding]struct{} {
 	todo := d.todo
 	d.todo = map[finding]struct{}{}
 	return todo
+}
+
+func (d *Damage) keepFinding(f finding) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.todo[f] = struct{}{}
 }
 
 // record tries once to write a finding to the audit log.

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore/audit"
 )
 
@@ -18,14 +19,16 @@ func TestFindingIsRecordedAfterAFailure(t *testing.T) {
 		d := NewDamage(slog.New(slog.DiscardHandler))
 		d.Add(bodyDamaged, 1)
 		writes := 0
-		d.recordFindings(ctx, func(context.Context, audit.Event) error {
+		write := func(context.Context, audit.Event) error {
 			writes++
 			if writes == 1 {
 				return cluster.ErrUnavailable
 			}
 			cancel()
 			return nil
-		})
+		}
+		step := func(ctx context.Context) (job.Result, error) { return d.RecordFindings(ctx, write) }
+		<-new(job.Runner).Start(ctx, job.Job{Step: step})
 		if writes != 2 {
 			t.Errorf("got %d attempts, want 2", writes)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
@@ -31,18 +32,19 @@ const (
 	rowsFact    = "dead-rows-gone-at"
 )
 
-// purgePatience is how many seconds the leaders may take to remove rows before that is logged.
+// purgePatience is how many seconds the leaders may take to remove rows before that is a failure.
 const purgePatience = 600
 
 // awaitPurge waits for a moment at which the state has no row that should be gone.
 func (r *Runner) awaitPurge(ctx context.Context) error {
 	for waited := 0; ; waited++ {
+		job.ReportProgress(ctx)
 		what, err := r.findDeadRows()
 		if err != nil || what == "" {
 			return err
 		}
 		if waited == purgePatience || !cluster.Sleep(ctx, time.Second) {
-			return fmt.Errorf("the state still has %s; see altmail cluster status", what)
+			return fmt.Errorf("the state still has %s: %w", what, context.DeadlineExceeded)
 		}
 	}
 }
@@ -180,6 +182,7 @@ func rotateLog(ring *keyring.Ring, now time.Time, oldestLog func() (keyring.Epoc
 func renewIndex(ctx context.Context, ring *keyring.Ring, x *search.Index) error {
 	current, _ := ring.Files().FileKey()
 	return x.Renew(ctx, func(path string) (bool, error) {
+		job.ReportProgress(ctx)
 		e, ok, err := cryptfs.Epoch(vfs.Default, path)
 		return ok && e != current, err
 	})

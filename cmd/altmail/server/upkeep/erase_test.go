@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
@@ -144,7 +145,8 @@ func TestChoreClockWasAhead(t *testing.T) {
 		}
 		done := 0
 		wg.Go(func() {
-			r.runEvery(ctx, journalFact, func() time.Duration { return time.Hour }, "failed", func(context.Context) error { done++; return nil })
+			step := r.scheduleTask(journalFact, func() time.Duration { return time.Hour }, func(context.Context) error { done++; return nil })
+			<-new(job.Runner).Start(ctx, job.Job{Step: step})
 		})
 		time.Sleep(90 * time.Minute)
 		cancel()

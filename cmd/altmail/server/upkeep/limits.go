@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore/body"
 )
@@ -52,7 +52,7 @@ func (h *heldWarning) holdWarning(u usage, isLate bool) (isOn bool) {
 	return h.within == u.within && u.uptime < h.until
 }
 
-// timeTask runs a task and records how long it takes.
+// timeTask runs a task and records how long it takes. It returns a panic as an error.
 func (l *limits) timeTask(fact string, do func() error) error {
 	l.mu.Lock()
 	if l.begun == nil {
@@ -61,7 +61,7 @@ func (l *limits) timeTask(fact string, do func() error) error {
 	}
 	l.begun[fact] = time.Now()
 	l.mu.Unlock()
-	err := do()
+	err := boundary.Run(boundary.Job, do)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A run that failed shows only how long the task takes at least.
@@ -137,27 +137,28 @@ func (u usage) lacksMemory(hasWarned bool) bool {
 	return u.ram > 0 && need > threshold
 }
 
-// watchLimits updates the warnings once a minute.
-func (r *Runner) watchLimits(ctx context.Context) {
-	started := time.Now()
-	for cluster.Sleep(ctx, time.Minute) {
-		st := r.Bodies.Stats()
-		u := usage{
-			within: r.EraseWithin(),
-			uptime: time.Since(started),
-			bodies: st.OldestDead,
-			search: time.Since(started),
-			files:  r.limits.measureTask(filesFact),
-			scrub:  r.limits.measureTask(scrubFact),
-			table:  uint64(st.Bodies) * bytesPerBody,
-			cache:  uint64(r.Config.Store.Cache),
-			ram:    measureMemory(),
-		}
-		if at, ok := r.Indexer.Compared(); ok {
-			u.search = time.Since(at)
-		}
-		r.limits.updateWarnings(u)
+// CheckLimits updates the warnings.
+func (r *Runner) CheckLimits(context.Context) error {
+	if r.started.IsZero() {
+		r.started = time.Now()
 	}
+	st := r.Bodies.Stats()
+	u := usage{
+		within: r.EraseWithin(),
+		uptime: time.Since(r.started),
+		bodies: st.OldestDead,
+		search: time.Since(r.started),
+		files:  r.limits.measureTask(filesFact),
+		scrub:  r.limits.measureTask(scrubFact),
+		table:  uint64(st.Bodies) * bytesPerBody,
+		cache:  uint64(r.Config.Store.Cache),
+		ram:    measureMemory(),
+	}
+	if at, ok := r.Indexer.Compared(); ok {
+		u.search = time.Since(at)
+	}
+	r.limits.updateWarnings(u)
+	return nil
 }
 
 // ListWarnings returns the lines of cluster status about limits that this node is close to.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -20,20 +21,22 @@ const (
 	savePositionEvery = 10 * time.Minute
 	// maxRest bounds one pause of the scrub.
 	maxRest = 100 * time.Millisecond
+	// groupLimit is how long the scrub of one group may take without progress. It may wait for
+	// a new copy of the state.
+	groupLimit = 6 * time.Hour
 )
 
-// scrubWeekly rereads all data on this node's disk once a week and repairs damage.
-func (r *Runner) scrubWeekly(ctx context.Context) {
+// ScheduleScrub returns the step that rereads all data on this node's disk once a week and repairs damage.
+func (r *Runner) ScheduleScrub() job.Step {
 	weekly := func() time.Duration { return body.ScrubEvery }
-	r.runEvery(ctx, scrubFact, weekly, "could not finish verifying the disk", r.scrubSlowly)
+	return r.scheduleTask(scrubFact, weekly, r.scrubSlowly)
 }
 
 // scrubSlowly completes one scrub, with pauses for the other work.
 func (r *Runner) scrubSlowly(ctx context.Context) error {
 	begun := time.Now()
-	rest := newThrottle(ctx)
-	err := r.resumeScrub(ctx, r.listGroups(), func(g cluster.GroupID, after uint32, finished func(uint32)) error {
-		_, err := r.scrubGroup(ctx, g, rest, after, finished)
+	err := r.resumeScrub(ctx, r.listGroups(), func(ctx context.Context, g cluster.GroupID, after uint32, finished func(uint32)) error {
+		_, err := r.scrubGroup(ctx, g, newThrottle(ctx), after, finished)
 		return err
 	})
 	if err != nil {
@@ -48,6 +51,7 @@ func (r *Runner) scrubSlowly(ctx context.Context) error {
 func newThrottle(ctx context.Context) func() {
 	worked := time.Now()
 	return func() {
+		job.ReportProgress(ctx)
 		cluster.Sleep(ctx, min(4*time.Since(worked), maxRest))
 		worked = time.Now()
 	}
@@ -55,9 +59,9 @@ func newThrottle(ctx context.Context) func() {
 
 // resumeScrub calls scrub for the ascending groups, from the position at which the last run
 // was interrupted. A group that fails does not keep the others from being verified.
-func (r *Runner) resumeScrub(ctx context.Context, groups []cluster.GroupID, scrub func(g cluster.GroupID, after uint32, finished func(segment uint32)) error) error {
+func (r *Runner) resumeScrub(ctx context.Context, groups []cluster.GroupID, scrub func(ctx context.Context, g cluster.GroupID, after uint32, finished func(segment uint32)) error) error {
 	at := r.loadScrubPosition()
-	var errs error
+	batch := job.NewBatch(ctx, "group", groupLimit)
 	for _, g := range groups {
 		if g < at.group {
 			continue
@@ -65,15 +69,18 @@ func (r *Runner) resumeScrub(ctx context.Context, groups []cluster.GroupID, scru
 		if g > at.group {
 			at.advance(g, 0)
 		}
-		err := scrub(g, at.segment, func(finished uint32) { at.advance(g, finished) })
-		errs = errors.Join(errs, err)
+		var err error
+		isVerified := batch.Do(g, func(ctx context.Context) error {
+			err = scrub(ctx, g, at.segment, func(finished uint32) { at.advance(g, finished) })
+			return err
+		})
 		stopping := ctx.Err() != nil || errors.Is(err, cluster.ErrStopped)
-		if err != nil && stopping {
+		if !isVerified && stopping {
 			at.save()
-			return errs
+			return batch.Err()
 		}
 	}
-	return errors.Join(errs, r.Ring.Put(positionFact, nil))
+	return errors.Join(batch.Err(), r.Ring.Put(positionFact, nil))
 }
 
 // scrubPosition is how far a scrub has come: its group, and the last verified segment of that.
@@ -133,13 +140,11 @@ func (r *Runner) scrubAll(ctx context.Context) (found []string, err error) {
 // calls rest periodically. If after is not 0, only the segments above it are left to verify.
 func (r *Runner) scrubGroup(ctx context.Context, g cluster.GroupID, rest func(), after uint32, finished func(segment uint32)) (found []string, err error) {
 	if after == 0 {
-		r.scrubbing.Lock()
-		done, err := r.Node.Scrub(ctx, g, rest)
-		r.scrubbing.Unlock()
+		isRepaired, err := r.scrubState(ctx, g, rest)
 		if err != nil {
 			return nil, fmt.Errorf("group %s: %w", g, err)
 		}
-		if done.Repaired {
+		if isRepaired {
 			found = append(found, fmt.Sprintf("group %s: the state was damaged and was replaced by a copy from another node", g))
 		}
 	}
@@ -150,12 +155,20 @@ func (r *Runner) scrubGroup(ctx context.Context, g cluster.GroupID, rest func(),
 	return found, err
 }
 
-// verifyLater reads a state that OpenState did not read completely. Damage ends the
+// scrubState verifies the state and the log of a group.
+func (r *Runner) scrubState(ctx context.Context, g cluster.GroupID, rest func()) (isRepaired bool, err error) {
+	r.scrubbing.Lock()
+	defer r.scrubbing.Unlock()
+	done, err := r.Node.Scrub(ctx, g, rest)
+	return done.Repaired, err
+}
+
+// VerifyState reads a state that OpenState did not read completely. Damage ends the
 // process, and the next start replaces the state. A failed read does not: the state
 // would stay, and the node would end again after every start.
-func (r *Runner) verifyLater(ctx context.Context) {
+func (r *Runner) VerifyState(ctx context.Context) error {
 	if r.DB.Verified() {
-		return
+		return nil
 	}
 	begun := time.Now()
 	err := r.DB.Verify(ctx, newThrottle(ctx))
@@ -165,7 +178,6 @@ func (r *Runner) verifyLater(ctx context.Context) {
 	case ctx.Err() != nil: // the node stops
 	case machine.IsDamage(err):
 		r.DB.Fail(err)
-	default:
-		r.Log.Error("could not finish verifying the state; check this disk", "err", err)
 	}
+	return err
 }

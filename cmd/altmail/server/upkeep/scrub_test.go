@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -28,8 +27,8 @@ func TestVerifyLater(t *testing.T) {
 	if err := machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, []byte("a stray row of group 1"), pebble.NoSync); err != nil {
 		t.Fatal(err)
 	}
-	(&Runner{DB: db, Log: slog.New(slog.DiscardHandler)}).verifyLater(t.Context())
-	if !machine.IsDamage(fatal) {
+	err = (&Runner{DB: db}).VerifyState(t.Context())
+	if err == nil || !machine.IsDamage(fatal) {
 		t.Errorf("Fatal got %v, want damage", fatal)
 	}
 	if err := db.Close(); err != nil {
@@ -54,10 +53,9 @@ func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	failing.Store(true)
-	var log strings.Builder
-	(&Runner{DB: db, Log: slog.New(slog.NewTextHandler(&log, nil))}).verifyLater(t.Context())
-	if !strings.Contains(log.String(), "could not finish verifying") {
-		t.Errorf("the log has %q", log.String())
+	err = (&Runner{DB: db}).VerifyState(t.Context())
+	if !errors.Is(err, errorfs.ErrInjected) {
+		t.Errorf("got %v", err)
 	}
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
@@ -83,7 +81,7 @@ func TestResumeScrub(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			r, got := &Runner{Ring: ring}, ""
 			var onDisk []byte
-			err := r.resumeScrub(ctx, []cluster.GroupID{0, 1, 2}, func(g cluster.GroupID, after uint32, finished func(uint32)) error {
+			err := r.resumeScrub(ctx, []cluster.GroupID{0, 1, 2}, func(ctx context.Context, g cluster.GroupID, after uint32, finished func(uint32)) error {
 				for segment := after + 1; segment <= 2; segment++ {
 					at := fmt.Sprintf("%d.%d", g, segment)
 					if at == run.at {

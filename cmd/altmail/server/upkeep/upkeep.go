@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -52,64 +52,68 @@ type Runner struct {
 
 	scrubbing sync.Mutex // one scrub of a state and log at a time
 	limits    limits
+	started   time.Time // of the first CheckLimits
 }
 
-// Run runs all tasks and returns when ctx has ended and they have stopped.
-func (r *Runner) Run(ctx context.Context) {
-	part := func(n time.Duration) func() time.Duration {
-		return func() time.Duration { return r.EraseWithin() / n }
-	}
-	const failed = "deleted mail may still be on this disk"
-	var wg sync.WaitGroup
-	wg.Go(func() { r.runEvery(ctx, journalFact, part(logParts), failed, r.eraseLogs) })
-	wg.Go(func() { r.runEvery(ctx, filesFact, part(fileParts), failed, r.eraseFiles) })
-	wg.Go(func() { r.runEvery(ctx, rowsFact, part(logParts), failed, r.awaitPurge) })
-	wg.Go(func() { r.verifyLater(ctx) })
-	wg.Go(func() { r.watchLimits(ctx) })
-	wg.Go(func() { r.scrubWeekly(ctx) })
-	wg.Go(func() { r.Damage.recordFindings(ctx, r.Audit.Write) })
-	wg.Wait()
+// ScheduleLogErasure returns the step that rotates the log key and renews the journal.
+func (r *Runner) ScheduleLogErasure() job.Step {
+	return r.scheduleTask(journalFact, r.divideDeadline(logParts), r.eraseLogs)
 }
 
-// runEvery runs a task periodically and keeps its schedule across restarts, in the keyring entry
-// fact. It logs the message failed with an error of the task.
-func (r *Runner) runEvery(ctx context.Context, fact string, period func() time.Duration, failed string, do func(context.Context) error) {
-	for r.awaitTurn(ctx, fact, period) {
+// ScheduleFileErasure returns the step that rewrites the state and the search index under a new key.
+func (r *Runner) ScheduleFileErasure() job.Step {
+	return r.scheduleTask(filesFact, r.divideDeadline(fileParts), r.eraseFiles)
+}
+
+// SchedulePurgeCheck returns the step that records when the state had no row that should be gone.
+func (r *Runner) SchedulePurgeCheck() job.Step {
+	return r.scheduleTask(rowsFact, r.divideDeadline(logParts), r.awaitPurge)
+}
+
+func (r *Runner) divideDeadline(parts time.Duration) func() time.Duration {
+	return func() time.Duration { return r.EraseWithin() / parts }
+}
+
+// scheduleTask returns a step that runs a task once in each period, and at most once a second. It
+// keeps the schedule across restarts, in the keyring entry fact. A failed task is tried again after
+// an hour or a period, because each attempt may add a key or read the whole disk.
+func (r *Runner) scheduleTask(fact string, period func() time.Duration, do func(context.Context) error) job.Step {
+	var since time.Time // when the wait began, by the monotonic clock
+	hasFailed := false
+	return func(ctx context.Context) (job.Result, error) {
+		if since.IsZero() {
+			waited, err := r.measureWait(fact)
+			if err != nil {
+				return job.Result{}, err
+			}
+			since = time.Now().Add(-waited)
+			return job.Result{Idle: true, Next: time.Second}, nil
+		}
+		wait := period()
+		if hasFailed {
+			wait = min(wait, time.Hour)
+		}
+		if left := wait - time.Since(since); left > 0 {
+			// The pauses are short, because the period may change meanwhile.
+			return job.Result{Idle: true, Next: min(left, 10*time.Second)}, nil
+		}
+		since = time.Now()
 		err := r.runTask(ctx, fact, do)
-		if err == nil || ctx.Err() != nil {
-			continue
+		hasFailed = err != nil
+		if hasFailed {
+			since = time.Now()
 		}
-		r.Log.Error(failed, "err", err)
-		// Retry after a pause, without waiting a full period.
-		if !cluster.Sleep(ctx, min(period(), time.Hour)) {
-			return
-		}
+		return job.Result{Next: time.Second}, err
 	}
 }
 
-// awaitTurn waits until a period has passed since a task's last successful run, and at least for a
-// second. It returns false if ctx ends first.
-func (r *Runner) awaitTurn(ctx context.Context, fact string, period func() time.Duration) bool {
-	now := r.Now()
+// measureWait returns the time since a task's last successful run began.
+func (r *Runner) measureWait(fact string) (time.Duration, error) {
 	last, ok := factTime(r.Ring, fact)
 	if !ok { // the first period begins now
-		last = now
-		if err := putTime(r.Ring, fact, now); err != nil {
-			r.Log.Error("could not save the time of the last run", "what", fact, "err", err)
-		}
+		return 0, putTime(r.Ring, fact, r.Now())
 	}
-	waited := max(now.Sub(last), 0) // the clock may have been ahead then
-	// The steps are short, because the period may change meanwhile.
-	for {
-		step := min(max(period()-waited, time.Second), 10*time.Second)
-		if !cluster.Sleep(ctx, step) {
-			return false
-		}
-		waited += step
-		if waited >= period() {
-			return true
-		}
-	}
+	return max(r.Now().Sub(last), 0), nil // the clock may have been ahead then
 }
 
 // runTask runs a task once. If it succeeds, it saves when the task began.

@@ -87,7 +87,7 @@ func addRow(rows []row, one row, grow bool) ([]row, bool) {
 // Reporter counts a node's messages and, on the leader, sends the reports.
 type Reporter struct{ *report.Reporter[row] }
 
-// New returns a Reporter. The caller runs Run, and calls Flush at shutdown.
+// New returns a Reporter. The caller runs StepHourly as a job, and calls Flush at shutdown.
 func New(cfg report.Config, resolver *dns.Resolver) *Reporter {
 	request := func(ctx context.Context, domain string) (req report.Request[row], err error) {
 		record, to, err := mailauth.Destinations(ctx, resolver, domain)

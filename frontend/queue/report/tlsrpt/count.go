@@ -61,7 +61,7 @@ type Reporter struct {
 	cfg Config
 }
 
-// New returns a Reporter. The caller runs Run, and calls Flush at shutdown.
+// New returns a Reporter. The caller runs StepHourly as a job, and calls Flush at shutdown.
 func New(cfg Config) *Reporter {
 	r := &Reporter{cfg: cfg}
 	r.Reporter = report.New(cfg.Config, report.Kind[row]{

@@ -23,6 +23,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/report"
@@ -148,7 +149,7 @@ func TestOneReportFromAllNodes(t *testing.T) {
 	}
 	// The first leader queues the report but does not learn that it did.
 	w.now, w.sendErr = w.now.Add(time.Hour), errors.New("leadership lost")
-	if err := a.Step(t.Context()); !errors.Is(err, w.sendErr) {
+	if err := a.Step(t.Context()); !errors.Is(err, w.sendErr) || job.IsTolerated(err) {
 		t.Fatal(err)
 	}
 	w.sendErr = nil
@@ -193,7 +194,7 @@ func TestCountsSurviveOutages(t *testing.T) {
 	w.Solo(cluster.Directory).OnRead(nil)
 	w.dnsErr = errors.New("SERVFAIL")
 	w.now = w.now.Add(14 * time.Hour)
-	if err := r.Step(t.Context()); !errors.Is(err, w.dnsErr) {
+	if err := r.Step(t.Context()); !errors.Is(err, w.dnsErr) || !job.IsTolerated(err) {
 		t.Fatal(err)
 	}
 	w.dnsErr = nil
@@ -249,7 +250,7 @@ func TestUpload(t *testing.T) {
 		w.now = w.now.Add(14 * time.Hour)
 		err := r.Step(t.Context())
 		w.after(1, r)
-		if n := posts.Load(); (err == nil) != private || (n == 1) != private || n > 1 {
+		if n := posts.Load(); (err == nil) != private || job.IsTolerated(err) == private || (n == 1) != private || n > 1 {
 			t.Errorf("private addresses allowed: %t; %d uploads, %v", private, n, err)
 		}
 	}
@@ -259,14 +260,14 @@ func TestRunStepsEveryHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var hours []int
 		r := New(Config{Config: report.Config{Leader: func() bool {
-			if now := time.Now().UTC(); now.Minute() >= 1 && now.Minute() <= 10 {
+			if now := time.Now().UTC(); now.Minute() >= 1 && now.Minute() <= 11 {
 				hours = append(hours, now.Hour())
 			}
 			return false
 		}}})
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Hour)
 		defer cancel()
-		r.Run(ctx)
+		<-new(job.Runner).Start(ctx, job.Job{Step: r.StepHourly, Every: 10 * time.Second})
 		if fmt.Sprint(hours) != "[0 1 2]" {
 			t.Errorf("steps in the hours %v", hours)
 		}
