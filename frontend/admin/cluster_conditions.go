@@ -104,7 +104,9 @@ func (v *clusterView) checkReplicas(n member.Node) (out []condition.Condition) {
 		p := findReplica(g, n.ID)
 		switch {
 		case p == nil:
-			if up && !n.Leaving {
+			// Until this node is in a group, it does not know who else is.
+			isKnown := n.ID == v.self || findReplica(g, v.self) != nil
+			if isKnown && up && !n.Leaving {
 				missing = append(missing, g.Group)
 			}
 		case !p.Voter && countVoters(g) < member.MaxVoters:

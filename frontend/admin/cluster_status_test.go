@@ -133,6 +133,7 @@ func TestConditionsOfNodes(t *testing.T) {
 		"up up up up up copy": nil,
 		"up down":             {"node_down n1 node n1 does not answer;"},
 		"up new":              {"replica_missing n1 groups 0 to 2: node n1 holds no replica yet;"},
+		"new new":             {"replica_missing n0"},
 		"up joining":          {"node_filling n1", "replica_not_voting n1 groups 0 to 2: node n1 is not a voter yet;"},
 		"up half":             {"replica_not_voting n1 group 2:"},
 		"up behind":           {"replica_behind n1 groups 0 to 2: node n1 is 100000 entries behind;"},
