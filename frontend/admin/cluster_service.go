@@ -24,6 +24,7 @@ type groupCensus struct {
 	reliable  int  // writing voters that could carry the service after a failure
 	short     int  // answering voters that are short of disk space
 	hasLeader bool // that answers
+	mayRefuse bool // the leader has an alarm, so it may be read-only
 	hasCopy   bool // a replica that answers is complete
 }
 
@@ -46,12 +47,14 @@ func (v *clusterView) countReplicas(g *adminpb.GroupStatus, conditions []conditi
 		}
 		report, _ := v.reports[n.ID].FindGroup(cluster.GroupID(g.Group))
 		c.hasLeader = c.hasLeader || report.Leads
+		c.mayRefuse = c.mayRefuse || (report.Leads && report.Alarm != "")
 		c.hasCopy = c.hasCopy || p.Complete
 		if !p.Voter {
 			continue
 		}
 		c.answering++
-		if hasCondition(conditions, n.Name, condition.DiskFull, condition.DiskNearlyFull) {
+		isShort := hasCondition(conditions, n.Name, condition.DiskFull, condition.DiskNearlyFull)
+		if isShort {
 			c.short++
 		}
 		if hasCondition(conditions, n.Name, condition.DiskFull) {
@@ -61,7 +64,7 @@ func (v *clusterView) countReplicas(g *adminpb.GroupStatus, conditions []conditi
 		switch {
 		case report.Alarm != "" || hasCondition(conditions, n.Name, uncodedProblem, session.PortsClosed):
 			c.doubtful++
-		case p.Complete && p.Lag <= farBehind && !n.Leaving && !v.isMissed(n.ID):
+		case p.Complete && p.Lag <= farBehind && !isShort && !n.Leaving && !v.isMissed(n.ID):
 			c.reliable++
 		}
 	}
@@ -84,6 +87,8 @@ func (c groupCensus) findObstacle(commits func() bool) (why string, hasMajority 
 		return "too many disks are full", false
 	case c.writing-c.doubtful < majority && !commits():
 		return "too few voters work", false
+	case c.mayRefuse && !commits():
+		return "the leader refuses changes", false
 	case !c.hasLeader:
 		return "no leader answers this node", true
 	}

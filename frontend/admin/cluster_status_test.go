@@ -86,7 +86,7 @@ func TestFirstLine(t *testing.T) {
 		{"up up up up up copy copy", "yes", 2, "2 more nodes may fail"},
 		{"up up up up down", "yes", 1, ""},
 		{"up up up joining", "yes", 1, ""},
-		{"up up low", "yes", 1, ""},
+		{"up up low", "yes", 0, ""},
 		{"up up down", "yes", 0, ""},
 		{"up up joining", "yes", 0, ""},
 		{"up up half", "yes", 0, ""},
@@ -107,6 +107,7 @@ func TestFirstLine(t *testing.T) {
 		{"up full down", "no", 0, "disks are full"},
 		{"up old old", "no", 0, "too few voters work"},
 		{"up alarm down", "no", 0, "too few voters work"},
+		{"alarm up up", "no", 0, "the leader refuses changes"},
 		{"follower up up", "no", 0, "no leader"},
 		{"new up up", "unknown", 0, "Ask another node"},
 	} {
@@ -119,7 +120,7 @@ func TestFirstLine(t *testing.T) {
 			t.Errorf("%s: HasMajority is not %v", c.nodes, want)
 		}
 	}
-	for nodes, want := range map[string]string{"up old old": "yes", "closed closed down": "no"} {
+	for nodes, want := range map[string]string{"up old old": "yes", "alarm up up": "yes", "closed closed down": "no"} {
 		v := buildView(nodes)
 		if got := v.judgeService(v.listConditions(), func(cluster.GroupID) bool { return true }); got.Served != want {
 			t.Errorf("%s, with groups that commit: %v", nodes, got)
