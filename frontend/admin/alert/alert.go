@@ -39,6 +39,9 @@ const (
 	flapGrace   = 6 * time.Hour
 	forgetAfter = 24 * time.Hour
 	retryPause  = 30 * time.Second
+	// One attempt to queue a mail may take queueTimeout. A mail waits for the queue for queuePatience.
+	queueTimeout  = 30 * time.Second
+	queuePatience = 2 * time.Minute
 
 	maxLines        = 200
 	maxMore         = 7
@@ -296,11 +299,16 @@ func (m *Mailer) advance(s *state, now time.Time, status Status, lines map[strin
 }
 
 // flush queues the mail in a record's outbox, or sends it directly if the queue refuses it, as
-// it does when the disks are nearly full.
+// it does when the disks are nearly full. It also does so if the queue's mail group stays unavailable,
+// because a second copy is better than silence.
 func (m *Mailer) flush(ctx context.Context, now time.Time, record, contact string, mail *Mail) error {
-	if err := m.Queue(ctx, contact, mail); err != nil {
-		if errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
-			return err // the mail may be queued
+	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
+	defer cancel()
+	if err := m.Queue(queueCtx, contact, mail); err != nil {
+		mayBeQueued := errors.Is(err, cluster.ErrUnavailable) || queueCtx.Err() != nil
+		mayWait := now.Sub(time.Unix(mail.Date, 0)).Abs() < queuePatience
+		if (mayBeQueued && mayWait) || ctx.Err() != nil {
+			return err
 		}
 		if directErr := m.SendDirectly(ctx, contact, mail); directErr != nil {
 			m.retry = now.Add(retryPause)

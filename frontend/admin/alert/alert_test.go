@@ -139,6 +139,16 @@ func TestBeginAndEnd(t *testing.T) {
 	w.expect("direct Problem: nearly full")
 }
 
+// The postmaster's mail group has stopped, while the directory works.
+func TestAlertPassesStoppedQueue(t *testing.T) {
+	w := newWorld(t)
+	w.refusal = fmt.Errorf("group 1: %w", cluster.ErrUnavailable)
+	w.pass(time.Minute, "group 1 is read-only")
+	w.expect()
+	w.pass(5*time.Minute, "group 1 is read-only")
+	w.expect("direct Problem: group 1 is read-only")
+}
+
 func TestBounds(t *testing.T) {
 	w := newWorld(t)
 	for range 20 {
