@@ -36,6 +36,13 @@ var (
 		Remedy:      "Renew `tls.cert_file`, then run `systemctl reload altmail`.",
 		Restriction: "the certificate has expired",
 	})
+	automaticCertificateExpired = condition.Define(condition.Kind{
+		Code:        "certificate_expired",
+		Severity:    condition.Problem,
+		Meaning:     "The automatic certificate that a node shows to mail clients has expired.",
+		Remedy:      "`altmail certificate list` shows why it was not renewed.",
+		Restriction: "the certificate has expired",
+	})
 	certificateBroken = condition.Define(condition.Kind{
 		Code:     "certificate_file_broken",
 		Severity: condition.Problem,

@@ -39,6 +39,9 @@ func (n *Node) localProblems() (out []condition.Condition) {
 	if time.Now().After(n.cert.OwnLeaf().NotAfter) {
 		out = append(out, certificateExpired.New("",
 			"its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail"))
+	} else if time.Now().After(n.cert.FindLeaf("").NotAfter) {
+		out = append(out, automaticCertificateExpired.New("",
+			"its automatic certificate for mail clients has expired; altmail certificate list shows why"))
 	}
 	if why := n.cert.Failure(); why != "" {
 		out = append(out, certificateBroken.New("",
@@ -88,30 +91,46 @@ func (n *Node) intakeWarnings() (out []condition.Condition) {
 // describeCluster returns the parts of cluster status that are the same on every node. It reads only
 // this node's state.
 func (n *Node) describeCluster(ctx context.Context, growth *states.GrowthAdvice) admin.Overview {
-	queued := n.sender.runner.Stats()
-	waiting := queued.Held[mailstore.NotHeld]
-	backup, backupConditions := n.describeBackups()
-	return admin.Overview{
-		Queue: &adminpb.QueueSummary{
+	var out admin.Overview
+	describeQueue := func() []condition.Condition {
+		queued := n.sender.runner.Stats()
+		waiting := queued.Held[mailstore.NotHeld]
+		out.Queue = &adminpb.QueueSummary{
 			Waiting:       uint32(waiting),
 			Held:          uint32(queued.Entries - waiting),
 			OldestSeconds: uint32(queued.Oldest.Seconds()),
-		},
-		Backup: backup,
-		Conditions: slices.Concat(
-			n.queueProblems(queued),
-			n.listLoginConditions(),
-			n.acme.ListWarnings(),
-			n.domains.ListDNSWarnings(),
-			backupConditions,
-			n.offload.ListWarnings(),
-			growth.ListWarnings(),
-			n.brake.ListWarnings(),
-			n.provision.Closures.SummarizeErasures(ctx),
-			n.billing.SummarizeBilling(),
-			n.listContactNotes(ctx, n.currentConfig().Provider.Contact),
-		),
+		}
+		return n.queueProblems(queued)
 	}
+	describeBackups := func() (conditions []condition.Condition) {
+		out.Backup, conditions = n.describeBackups()
+		return conditions
+	}
+	contact := n.currentConfig().Provider.Contact
+	out.Conditions = slices.Concat(
+		readStatusPart("queue", describeQueue),
+		readStatusPart("logins", n.listLoginConditions),
+		readStatusPart("certificates", n.acme.ListWarnings),
+		readStatusPart("dns", n.domains.ListDNSWarnings),
+		readStatusPart("backup", describeBackups),
+		readStatusPart("bucket", n.offload.ListWarnings),
+		readStatusPart("groups", growth.ListWarnings),
+		readStatusPart("skips", n.brake.ListWarnings),
+		readStatusPart("erasures", func() []condition.Condition { return n.provision.Closures.SummarizeErasures(ctx) }),
+		readStatusPart("billing", n.billing.SummarizeBilling),
+		readStatusPart("contact", func() []condition.Condition { return n.listContactNotes(ctx, contact) }),
+	)
+	return out
+}
+
+// readStatusPart returns the result of list, or a warning if that panics. All nodes have the same data,
+// so such a panic would otherwise stop the status and the alerts on all of them.
+func readStatusPart(part string, list func() []condition.Condition) (out []condition.Condition) {
+	if boundary.Contain(boundary.Job, func() { out = list() }) {
+		return []condition.Condition{condition.Unreadable.New(part,
+			"a bug hides a part of the status (%s); report it with the output of journalctl -u altmail -g panic", part)}
+	}
+	return out
 }
 
 // listLoginConditions returns a warning while logins are closed.
