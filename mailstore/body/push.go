@@ -78,7 +78,6 @@ func (n *network) laneTo(peer cluster.NodeID) *lane {
 func (n *network) close() {
 	n.mu.Lock()
 	lanes := n.lanes
-	n.backBundle.Store(minBundle)
 	n.lanes = make(map[cluster.NodeID]*lane)
 	n.mu.Unlock()
 	for _, l := range lanes {
