@@ -189,6 +189,10 @@ func (s *Broadcasts) isSelected(ctx context.Context, b Broadcast, i lookup.Accou
 		return true, nil
 	}
 	terms, err := s.Directory.readTerms(ctx, i.ID)
+	if errors.Is(err, mailstore.ErrDamaged) { // the job account-sweep fails for it too, so the status shows it
+		s.Log.Warn("an account cannot take a broadcast", "account", i.ID, "err", err)
+		return false, nil
+	}
 	if err != nil {
 		return false, err
 	}

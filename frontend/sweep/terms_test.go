@@ -254,6 +254,20 @@ func TestBroadcastIsResumed(t *testing.T) {
 	}
 }
 
+func TestDamagedTermsStopNoBroadcast(t *testing.T) {
+	s := newShop(t)
+	s.Is(dropValue(s.Plans.SetPlan(s.ctx, "basic", func(*lookup.Plan) {})), nil)
+	s.SetTerms(anna, provision.TermsChange{Plan: "basic"})
+	s.Is(commit.ChangeAccountRecord(s.ctx, s.Commit, s.Bo, lookup.RecordTerms, func(terms *any) error {
+		*terms = "no terms"
+		return nil
+	}), nil)
+	n, _, err := s.Broadcasts.SendBroadcast(s.ctx, provision.Broadcast{Subject: "News", Text: "Text\n", Plan: "basic"})
+	if err != nil || n != 1 {
+		t.Errorf("the broadcast reached %d accounts: %v", n, err)
+	}
+}
+
 // A plan can be removed while an account is being added with it.
 func TestMissingPlanAllowsNothingNew(t *testing.T) {
 	s := newShop(t)
