@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -16,7 +17,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/cluster/ports"
-	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/mailstore"
@@ -188,13 +190,15 @@ func cmdHolds(ts *testscript.TestScript, neg bool, args []string) {
 	}
 	want, err := strconv.Atoi(args[0])
 	ts.Check(err)
-	poll(ts, func() bool {
-		if altmail(ts, []string{"account", "show", args[1], "--json", "--config", args[2]}) != exit.Done {
-			return false
-		}
-		_, after, _ := strings.Cut(ts.ReadFile("stdout"), `"used_messages": "`)
-		n, _, _ := strings.Cut(after, `"`)
-		have, err := strconv.Atoi(n)
-		return err == nil && have >= want
-	}, func() { ts.Fatalf("%s does not get %d messages", args[1], want) })
+	// Some scripts interrupt an import, which would be far ahead by the time that a command has started.
+	node, err := (&configFlag{Config: ts.MkAbs(args[2])}).dial()
+	ts.Check(err)
+	countMessages := func() int {
+		account, err := node.ShowAccount(context.Background(), &adminpb.ShowAccountRequest{Address: args[1]})
+		ts.Check(err)
+		return int(account.UsedMessages)
+	}
+	if !waittest.Poll(patience, 5*time.Millisecond, func() bool { return countMessages() >= want }) {
+		ts.Fatalf("%s does not get %d messages", args[1], want)
+	}
 }
