@@ -107,7 +107,7 @@ func TestArchiveContents(t *testing.T) {
 
 func TestWorkflows(t *testing.T) {
 	t.Parallel()
-	shell(t, root+"deploy/tools", "go tool -modfile actionlint.mod actionlint ../../.github/workflows/*.yml")
+	shell(t, root+"deploy/tools", "go run -modfile actionlint.mod github.com/rhysd/actionlint/cmd/actionlint ../../.github/workflows/*.yml")
 }
 
 // TestPackageLife installs, upgrades, removes and purges the package around a node with mail.
