@@ -95,11 +95,14 @@ func newLostDataError(path string) error {
 // count towards the majority that has a change on disk.
 func (n *Node) watchData() job.Step {
 	watch := &dataWatch{cfg: n.cfg, seen: map[string]os.FileInfo{}}
-	return job.NewStep(func(context.Context) error {
-		err := watch.checkStores(n.node.Mail())
-		if err == nil {
-			err = checkActiveFiles(n.listActiveFiles)
+	checkData := func() error {
+		if err := watch.checkStores(n.node.Mail()); err != nil {
+			return err
 		}
+		return checkActiveFiles(n.listActiveFiles)
+	}
+	return job.NewStep(func(context.Context) error {
+		err := checkData()
 		if err != nil {
 			n.die(err)
 		}
