@@ -133,7 +133,7 @@ func (r *Resolver) askServers(q question) (answer, error) {
 	for round := range rounds {
 		for i, server := range r.servers {
 			var reply *wire.Msg
-			reply, err = exchange(server, asked, r.chooseTimeout(round, i))
+			reply, err = queryServer(server, asked, r.chooseTimeout(round, i))
 			if err != nil {
 				continue
 			}
@@ -174,7 +174,7 @@ func escapeName(name string) (escaped string, ok bool) {
 	return strings.TrimSuffix(escaped, "."), err == nil
 }
 
-func exchange(server netip.AddrPort, q question, timeout time.Duration) (*wire.Msg, error) {
+func queryServer(server netip.AddrPort, q question, timeout time.Duration) (*wire.Msg, error) {
 	query := new(wire.Msg).SetQuestion(q.name+".", q.kind).SetEdns0(udpSize, false)
 	query.AuthenticatedData = true // asks for the AD bit without signatures (RFC 6840 section 5.7)
 	client := wire.Client{Timeout: timeout}

@@ -99,9 +99,9 @@ func flapLink(n *lab.Node) (func() error, error) {
 	return repeatUntilEnd(func(ctx context.Context) error {
 		for _, pause := range []time.Duration{2 * time.Second, 4 * time.Second, 15 * time.Second} {
 			n.Host.SetLink(lan.Link{In: cut, Out: cut})
-			sleep(ctx, 3*time.Second)
+			sleepContext(ctx, 3*time.Second)
 			n.Host.SetLink(lan.Link{})
-			sleep(ctx, pause)
+			sleepContext(ctx, pause)
 			if ctx.Err() != nil {
 				break
 			}
@@ -118,18 +118,18 @@ func ThrottleCPU(run, pause time.Duration) Injector {
 			if err := n.Signal(syscall.SIGSTOP); err != nil {
 				return err
 			}
-			sleep(ctx, pause)
+			sleepContext(ctx, pause)
 			if err := n.Signal(syscall.SIGCONT); err != nil {
 				return err
 			}
-			sleep(ctx, run)
+			sleepContext(ctx, run)
 			return nil
 		}), nil
 	}
 }
 
-// sleep waits for d, or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
+// sleepContext waits for d, or until ctx ends.
+func sleepContext(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
