@@ -149,12 +149,7 @@ func (m *Manager) collectReports(ctx context.Context, nodes []Node) map[cluster.
 // away, waits until no group counts it, and leaves the member store. The node must
 // stop afterwards and never start again on this data.
 func (m *Manager) Leave(ctx context.Context, accepted []string) error {
-	syncErr := m.Store.Sync(ctx)
-	nodes, err := m.Store.Nodes()
-	if err != nil {
-		return errors.Join(syncErr, err)
-	}
-	if syncErr != nil {
+	if syncErr := m.Store.Sync(ctx); syncErr != nil {
 		// An earlier leave request may have committed although its reply was lost. The
 		// node is then in no group and cannot read the directory, and there is no risk to
 		// check.
@@ -164,7 +159,11 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 		if err := m.Host.Drain(ctx); err != nil {
 			return fmt.Errorf("drain: %w", err)
 		}
-		return m.finishLeave(ctx, nodes)
+		return m.finishLeave(ctx)
+	}
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return err
 	}
 	self, ok := findNode(nodes, m.Self)
 	if !ok {
@@ -191,42 +190,52 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 	if err := m.pollUntil(ctx, func() bool { return m.isInNoGroup(ctx) }); err != nil {
 		return fmt.Errorf("this node has not left all groups yet; run the command again: %w", err)
 	}
-	return m.finishLeave(ctx, nodes)
+	return m.finishLeave(ctx)
 }
 
 // finishLeave is the last step of leaving: no group counts this node any more.
-func (m *Manager) finishLeave(ctx context.Context, nodes []Node) error {
+func (m *Manager) finishLeave(ctx context.Context) error {
 	// Removed is recorded first: a node that dies between the two refuses to
 	// start and is evicted by the others.
 	if err := m.Local.Update(func(i *Identity) { i.Removed = true }); err != nil {
 		return err
 	}
-	return m.removeSelf(ctx, nodes)
+	var last error
+	err := m.pollUntil(ctx, func() bool {
+		last = m.requestRemoval(ctx)
+		return last == nil
+	})
+	if err != nil {
+		return fmt.Errorf("this node has left all groups, but no member confirmed its removal; "+
+			"if altmail cluster status on another node still lists it, evict it there: %w", errors.Join(err, last))
+	}
+	return nil
 }
 
-// removeSelf has another member remove this node from the member store, because a node
-// in no group can propose nothing itself.
-func (m *Manager) removeSelf(ctx context.Context, nodes []Node) error {
-	var last error = cluster.ErrUnavailable
-	for {
-		for _, n := range nodes {
-			if n.ID == m.Self {
-				continue
-			}
-			cctx, cancel := context.WithTimeout(ctx, stepTimeout)
-			_, err := m.Peers.Call(cctx, n.ID, cluster.MethodMember, []byte(`{"op":"goodbye"}`))
-			cancel()
-			if err == nil || errors.Is(err, cluster.ErrNotMember) {
-				return nil
-			}
-			last = err
+// requestRemoval has another member remove this node from the member store, because a node in no
+// group can propose nothing itself. If the reply to an earlier request was lost, the members refuse
+// this node. Only a majority of refusals proves that, because a single member may be lagging or
+// may have been removed itself.
+func (m *Manager) requestRemoval(ctx context.Context) error {
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return err
+	}
+	staying := slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return n.ID == m.Self || n.Leaving })
+	last := cluster.ErrUnavailable
+	refusals := 0
+	for _, n := range staying {
+		cctx, cancel := context.WithTimeout(ctx, stepTimeout)
+		_, last = m.Peers.Call(cctx, n.ID, cluster.MethodMember, []byte(`{"op":"goodbye"}`))
+		cancel()
+		if errors.Is(last, cluster.ErrNotMember) {
+			refusals++
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("leave: %w", errors.Join(ctx.Err(), last))
-		case <-time.After(tick / 4):
+		if last == nil || refusals > len(staying)/2 {
+			return nil
 		}
 	}
+	return last
 }
 
 // isInNoGroup asks the leaders of all groups whether they still count this node.

@@ -248,6 +248,52 @@ func TestLeaveAgain(t *testing.T) {
 	})
 }
 
+// TestLeaveEndsOnlyWhenRemoved: a call can fail with cluster.ErrNotMember for reasons other than
+// the caller's removal. A node that stopped then would stay in the member store for ever.
+func TestLeaveEndsOnlyWhenRemoved(t *testing.T) {
+	for name, set := range map[string]func(w *world){
+		"the first peer is evicted meanwhile": func(w *world) {
+			w.fail = func(string) error {
+				w.nodes = slices.DeleteFunc(w.nodes, func(n Node) bool { return n.ID == nid(1) })
+				return nil
+			}
+		},
+		"the first peer has not heard of this node": func(w *world) {
+			w.on[nid(1)].behind = slices.Clone(w.nodes[:4])
+			w.on[nid(1)].adrift = true
+		},
+		"the reply is lost, and a peer is down": func(w *world) {
+			w.on[nid(1)].down = true
+			w.fail = func(op string) error {
+				if op != "RemoveNode" {
+					return nil
+				}
+				w.nodes = w.nodes[:4]
+				return cluster.ErrUnavailable
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, 1)
+				all := w.cluster(5)
+				w.conf[0].leader, w.conf[1].leader = nid(2), nid(3)
+				set(w)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				var wg sync.WaitGroup
+				w.run(ctx, &wg)
+				err := all[4].m.Leave(ctx, nil)
+				cancel()
+				wg.Wait()
+				if _, listed := findNode(w.nodes, nid(5)); listed || err != nil {
+					t.Errorf("leave: %v; still in the member store: %v", err, listed)
+				}
+			})
+		})
+	}
+}
+
 func TestLeaveRefused(t *testing.T) {
 	for name, set := range map[string]func(w *world){
 		"no quorum after it":  func(w *world) { w.on[nid(2)].down = true },
