@@ -156,10 +156,11 @@ func TestRenewal(t *testing.T) {
 	check(c.WaitHealthy(ctx, leader, 3))
 	victim.Store(nil)
 	awaitOutput(leader, "ordering", "certificate", "renew", dead.Name+".altmail.example")
-	await("the order of the node that is back", func() bool {
+	hasNoOrders := func() bool {
 		out, _, err := c.CLI(ctx, leader, "certificate", "list")
 		return err == nil && !strings.Contains(out, "renewing")
-	})
+	}
+	await("the order of the node that is back", hasNoOrders)
 
 	t.Log("the authority refuses for a while")
 	ca.Refuse("1")
@@ -169,6 +170,9 @@ func TestRenewal(t *testing.T) {
 	await("another attempt", func() bool { return ca.Count("/") > requests })
 	ca.Intercept(nil)
 	done()
+	// The name of the node that is back was requested twice, so the authority may have refused its
+	// second order too. The next part counts orders, and must not see that one.
+	await("the end of all refused orders", hasNoOrders)
 
 	t.Log("the leader is killed in the middle of an order")
 	leader, followers = findRoles()
