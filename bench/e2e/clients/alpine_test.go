@@ -13,6 +13,15 @@ import (
 	"time"
 )
 
+// The test waits for prompts and for these lasting parts of the screen, never for a status message.
+// alpine 2.26 reports the end of an operation from a second thread (alpine/after.c in its source).
+// If that thread runs late, its "DONE" replaces a newer status message before that is shown.
+const (
+	alpineOpenTitle   = "Folder: INBOX "
+	alpineClosedTitle = "(CLOSED)"
+	alpineSelectedRow = "\nX "
+)
+
 // alpine saves all messages in a byte-preserving format. After the disconnect, the
 // test makes it reopen the folder and save again.
 func alpine(s *seat) {
@@ -28,7 +37,7 @@ feature-list=enable-aggregate-command-set,expunge-without-confirm,quit-without-c
 	w := s.show("alpine", "-p", rc, "-i")
 	login := func() {
 		for {
-			if w.shows("ENTER PASSWORD:", "opened with") != "ENTER PASSWORD:" {
+			if w.shows("ENTER PASSWORD:", alpineOpenTitle) != "ENTER PASSWORD:" {
 				return
 			}
 			w.enter(s.account.Password)
@@ -40,7 +49,7 @@ feature-list=enable-aggregate-command-set,expunge-without-confirm,quit-without-c
 		w.tmux("send-keys", "-l", `\;`)
 		w.shows("SELECT criteria", "ALTER message selection")
 		w.press("a")
-		w.shows("messages selected", "APPLY")
+		w.shows(alpineSelectedRow)
 		w.press("a")
 		w.shows("APPLY command")
 		w.press("s")
@@ -55,14 +64,13 @@ feature-list=enable-aggregate-command-set,expunge-without-confirm,quit-without-c
 	if got, err := mbx(filepath.Join(s.dir, "first")); err == nil && len(got) == len(s.want) {
 		s.Error("all messages were saved before the kill")
 	}
-	w.shows("CLOSED", "closed", "lost", "No Messages")
+	w.shows(alpineClosedTitle)
 	w.press("g")
 	w.shows("GOTO")
 	w.press("C-u")
 	w.enter("INBOX")
 	login()
 	save("second")
-	// What it says of that it may take off the screen at once.
 	s.until(30*time.Second, "it does not save all", func() bool {
 		got, err := mbx(filepath.Join(s.dir, "second"))
 		return err == nil && compare(got, raws(s.want), 1) == nil
