@@ -102,8 +102,10 @@ func quorumLost(t *testing.T, how string) {
 	defer cancel()
 	left := c.Nodes[2]
 	h := NewHistory()
+	var delivered []string
 	for range 5 {
 		id, raw := h.New("INBOX", 2000)
+		delivered = append(delivered, id)
 		o, err := Deliver(left.SMTP, c.Account.Address, raw)
 		if h.Done(id, o); o != Answered {
 			t.Fatal(err)
@@ -162,8 +164,12 @@ func quorumLost(t *testing.T, how string) {
 	startStep := func(what string, f func() error) {
 		steps.Go(func() { checkStep(what, f) })
 	}
+	// A stopped leader finds these changes in its socket when it continues, and may commit them.
+	// The history allows that, if each takes effect whole and at most once.
 	startStep("SMTP delivery", func() error {
-		_, err := Deliver(left.SMTP, c.Account.Address, []byte("Subject: no\r\n\r\nx\r\n"))
+		id, raw := h.New("INBOX", 500)
+		outcome, err := Deliver(left.SMTP, c.Account.Address, raw)
+		h.Done(id, outcome)
 		if reply, ok := errors.AsType[*client.ReplyError](err); !ok || !strings.HasPrefix(reply.Status, "451") {
 			return fmt.Errorf("answered %v, not 451", err)
 		}
@@ -187,11 +193,16 @@ func quorumLost(t *testing.T, how string) {
 		return unavailable(err)
 	})
 	startStep("STORE", func() error {
-		return unavailable(sessions["STORE"].Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagSeen}}, nil).Close())
+		flags := []string{string(imap.FlagSeen)}
+		h.Storing(delivered[0], flags)
+		outcome, err := SetFlags(sessions["STORE"], 1, flags)
+		h.Stored(delivered[0], outcome)
+		return unavailable(err)
 	})
 	startStep("APPEND", func() error {
-		_, raw := h.New("elsewhere", 500)
-		_, _, err := Append(sessions["APPEND"], "INBOX", raw)
+		id, raw := h.New("INBOX", 500)
+		_, outcome, err := Append(sessions["APPEND"], "INBOX", raw)
+		h.Done(id, outcome)
 		return unavailable(err)
 	})
 	startStep("CREATE", func() error { return unavailable(sessions["CREATE"].Create("never", nil).Wait()) })
@@ -256,9 +267,7 @@ func quorumLost(t *testing.T, how string) {
 		t.Fatal(err)
 	}
 	for _, n := range c.Nodes {
-		// The mail that was refused may have come all the same: unanswered,
-		// not half.
-		if err := verifyIgnoring(ctx, c, n, h, "no"); err != nil {
+		if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -268,26 +277,6 @@ func quorumLost(t *testing.T, how string) {
 	if err := c.Compare(ctx, left); err != nil {
 		t.Error(err)
 	}
-}
-
-// verifyIgnoring verifies INBOX without messages of one subject.
-func verifyIgnoring(ctx context.Context, c *lab.Cluster, n *lab.Node, h *History, subj string) error {
-	cl, err := Dial(n, c.Account)
-	if err != nil {
-		return err
-	}
-	defer cl.Close()
-	validity, seen, err := List(cl, "INBOX")
-	if err != nil {
-		return err
-	}
-	keep := seen[:0]
-	for _, s := range seen {
-		if subject(s.Raw) != subj {
-			keep = append(keep, s)
-		}
-	}
-	return h.Verify("INBOX", validity, keep)
 }
 
 // isHalted reports whether all threads of a process have obeyed SIGSTOP. On a busy machine they may
