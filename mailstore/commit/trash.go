@@ -14,8 +14,8 @@ import (
 var trashNames = []string{"trash", "deleted", "deleted items", "deleted messages", "papperskorg", "papperskorgen",
 	"borttaget", "borttagna objekt"}
 
-// hasTrashName reports whether a mailbox has one of trashNames, at the top level or below INBOX.
-func hasTrashName(name string) bool {
+// HasTrashName reports whether a mailbox has a usual name of a trash, at the top level or below INBOX.
+func HasTrashName(name string) bool {
 	return slices.Contains(trashNames, strings.TrimPrefix(strings.ToLower(name), "inbox/"))
 }
 
@@ -24,12 +24,12 @@ func hasTrashName(name string) bool {
 func isTrash(a *lookup.Account, to Destination) (bool, error) {
 	box, err := findDestination(a, to)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return hasTrashName(to.Name), nil // an earlier command of the same batch may create it
+		return HasTrashName(to.Name), nil // an earlier command of the same batch may create it
 	}
 	if err != nil {
 		return false, err
 	}
-	return box.SpecialUse&mailstore.UseTrash != 0 || hasTrashName(box.Name), nil
+	return box.SpecialUse&mailstore.UseTrash != 0 || HasTrashName(box.Name), nil
 }
 
 // findDestination returns the mailbox that a destination names in this node's state.

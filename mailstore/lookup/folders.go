@@ -48,7 +48,7 @@ func (a *Account) ReadFolderSettings() (FolderSettings, error) {
 func (r *Reader) ListQuotas() (map[mailstore.AccountID]Quota, error) {
 	all := map[mailstore.AccountID]Quota{}
 	for _, g := range r.cfg.Groups.Mail() {
-		err := r.addQuotas(all, g)
+		err := r.scanAccountRows(g, func(row *state.AccountRow) { all[row.ID] = describeQuota(row) })
 		if err != nil {
 			return nil, err
 		}
@@ -56,7 +56,8 @@ func (r *Reader) ListQuotas() (map[mailstore.AccountID]Quota, error) {
 	return all, nil
 }
 
-func (r *Reader) addQuotas(all map[mailstore.AccountID]Quota, g cluster.GroupID) error {
+// scanAccountRows calls fn for the accounts of a mail group, except for erased ones.
+func (r *Reader) scanAccountRows(g cluster.GroupID, fn func(*state.AccountRow)) error {
 	m, err := r.mailState(g)
 	if err != nil {
 		return err
@@ -65,7 +66,7 @@ func (r *Reader) addQuotas(all map[mailstore.AccountID]Quota, g cluster.GroupID)
 	defer r.close(snap)
 	return snap.Accounts(func(row *state.AccountRow) error {
 		if !row.Closed {
-			all[row.ID] = describeQuota(row)
+			fn(row)
 		}
 		return nil
 	})

@@ -77,18 +77,20 @@ func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mail
 	return nil
 }
 
-// Lesson returns the oldest lesson with a number above after.
-func (r *Reader) Lesson(after uint64) (l mailstore.Lesson, found bool, err error) {
+// ScanLessons calls fn for the lessons with a number above after, in their order.
+func (r *Reader) ScanLessons(after uint64, fn func(mailstore.Lesson)) error {
 	it, err := r.Iter(append(r.NumberKey(nil, tabLesson, after), 0), machine.Upper(r.TableKey(nil, tabLesson)))
 	if err != nil {
-		return l, false, err
+		return err
 	}
-	err = machine.ScanIter(it, func(k, v []byte) (more bool, err error) {
-		found = true
-		l, err = decodeLesson(k[machine.PrefixLen+1:], v)
-		return false, err
+	return machine.ScanIter(it, func(k, v []byte) (more bool, err error) {
+		l, err := decodeLesson(k[machine.PrefixLen+1:], v)
+		if err != nil {
+			return false, err
+		}
+		fn(l)
+		return true, nil
 	})
-	return l, found, err
 }
 
 // Known reports whether an entry of the queue or its history names a recipient of the account's own mail.

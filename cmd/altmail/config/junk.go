@@ -15,7 +15,7 @@ import (
 // Junk configures the judgement of mail on port 25.
 type Junk struct {
 	Rspamd             string   `toml:"rspamd" comment:"host:port or unix:path of rspamd's normal worker, usually 127.0.0.1:11333. Default: none."`
-	RspamdController   string   `toml:"rspamd_controller" comment:"host:port or unix:path of rspamd's controller, usually 127.0.0.1:11334. If set, moves into and out of Junk train it."`
+	RspamdController   string   `toml:"rspamd_controller" comment:"host:port or unix:path of rspamd's controller, usually 127.0.0.1:11334. If set, the mail that users sort trains it."`
 	RspamdPasswordFile string   `toml:"rspamd_password_file" scope:"node" comment:"File whose first line is the controller's password. Default: none."`
 	Milters            []string `toml:"milters" comment:"host:port or unix:path of each milter."`
 	Outgoing           bool     `toml:"outgoing" comment:"rspamd and the milters also judge the mail that accounts submit. Spam is refused or held."`

@@ -89,6 +89,36 @@ var (
 		Meaning:  "A node cannot train rspamd.",
 		Remedy:   "`journalctl -u altmail` gives the reason.",
 	})
+	filterMissing = condition.Define(condition.Kind{
+		Code:     "junk_filter_missing",
+		Severity: condition.Note,
+		Meaning:  "Neither rspamd nor a milter is set, so most spam reaches INBOX.",
+		Remedy:   "Run `altmail filter setup` on each node.",
+	})
+	trainingOff = condition.Define(condition.Kind{
+		Code:     "junk_training_off",
+		Severity: condition.Note,
+		Meaning:  "rspamd judges mail, but does not learn from the users.",
+		Remedy:   "Set `junk.rspamd_controller` with `altmail config set`.",
+	})
+	filterCannotLearn = condition.Define(condition.Kind{
+		Code:     "junk_filter_cannot_learn",
+		Severity: condition.Warning,
+		Meaning:  "The classifier of a node's rspamd has nowhere to keep lessons.",
+		Remedy:   "Give it a Redis server, or use our configuration with `altmail filter setup`.",
+	})
+	lessonsNeeded = condition.Define(condition.Kind{
+		Code:     "junk_lessons_needed",
+		Severity: condition.Note,
+		Meaning:  "The classifier of a node's rspamd has too few lessons to judge, so only fixed rules find spam.",
+		Remedy:   "It ends when users have sorted enough mail, or after `altmail account import`.",
+	})
+	lessonsLost = condition.Define(condition.Kind{
+		Code:     "junk_lessons_lost",
+		Severity: condition.Warning,
+		Meaning:  "A classifier had to forget deleted mail, and the remaining mail has too few lessons. More spam reaches INBOX than before.",
+		Remedy:   "Keep junk for longer with `altmail plan set --expire-junk`. It ends when users have sorted enough mail.",
+	})
 	sendingBlocked = condition.Define(condition.Kind{
 		Code:        "sending_blocked",
 		Severity:    condition.Problem,

@@ -66,6 +66,7 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.throttle.Crowd.ListNotes(),
 		n.offload.ListNodeWarnings(),
 		boundary.ListWarnings(),
+		n.listClassifierConditions(),
 		n.jobs.ListConditions(),
 		n.brake.ListNodeWarnings(),
 		n.upkeep.ListWarnings(),
@@ -123,6 +124,7 @@ func (n *Node) describeCluster(ctx context.Context, growth *states.GrowthAdvice)
 		readStatusPart("skips", n.brake.ListWarnings),
 		readStatusPart("erasures", func() []condition.Condition { return n.provision.Closures.SummarizeErasures(ctx) }),
 		readStatusPart("billing", n.billing.SummarizeBilling),
+		listFilterNotes(n.currentConfig().Junk),
 		readStatusPart("contact", func() []condition.Condition { return n.listContactNotes(ctx, contact) }),
 	)
 	return out

@@ -119,9 +119,10 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 		Limit:   30 * time.Minute,
 	}, {
 		Name:    "junk-training",
-		Purpose: "trains rspamd",
-		Step:    job.NewStep(n.trainJunk),
-		Every:   time.Second,
+		Purpose: "trains rspamd, and renews its classifier",
+		Step:    n.trainJunk,
+		Every:   2 * time.Second,
+		Retry:   250 * time.Millisecond, // spam passes until an empty filter is noticed
 		Wake:    n.junk.newController,
 		When:    n.junk.hasController,
 		Reset:   n.junk.dropTrainer,

@@ -2,11 +2,6 @@ package server
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"sync/atomic"
@@ -15,7 +10,6 @@ import (
 	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
 
@@ -81,6 +75,8 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 		Others:     n.listOtherNodes,
 		Builtin:    c.Builtin,
 		Bounces:    c.Bounces,
+
+		WaitForRefill: n.junk.waitForRefill,
 	}
 	cfg.ForwarderNetworks, cfg.ForwarderDomains, err = c.Forwarders()
 	if err != nil {
@@ -113,19 +109,31 @@ func (n *Node) followJunkController() error {
 
 func (f *filtering) hasController() bool { return f.wanted.Load() != nil }
 
-func (f *filtering) dropTrainer() { f.trainer.Store(nil) }
+func (f *filtering) dropTrainer() {
+	if old := f.trainer.Swap(nil); old != nil {
+		old.Close()
+	}
+}
+
+// waitForRefill waits while an empty filter is taught from stored mail.
+func (f *filtering) waitForRefill(ctx context.Context) {
+	if trainer := f.trainer.Load(); trainer != nil {
+		trainer.WaitForRefill(ctx)
+	}
+}
 
 // trainJunk is the step that trains rspamd. It replaces the trainer when the controller has changed.
-func (n *Node) trainJunk(ctx context.Context) error {
+func (n *Node) trainJunk(ctx context.Context) (job.Result, error) {
 	wanted := n.junk.wanted.Load()
 	if wanted == nil {
-		return nil
+		return job.Result{Idle: true}, nil
 	}
 	if n.junk.trainer.Load() == nil || *wanted != n.junk.trained {
-		n.junk.trainer.Store(n.newTrainer(wanted.address, wanted.password))
+		n.junk.dropTrainer()
+		n.junk.trainer.Store(n.newTrainer(*wanted))
 		n.junk.trained = *wanted
 	}
-	return n.junk.trainer.Load().TeachLessons(ctx)
+	return n.junk.trainer.Load().Step(ctx)
 }
 
 // controller is the way to rspamd's controller. The zero value means that there is none.
@@ -142,58 +150,61 @@ func readController(c config.Junk) (controller, error) {
 	return controller{c.RspamdController, password}, nil
 }
 
-func (n *Node) newTrainer(controller, password string) *junk.Trainer {
-	file := trainingFile{filepath.Join(n.cfg.DataDir, "training.json"), n.local.Identity().Cluster}
-	progress, err := file.load()
-	if err != nil {
-		// Mail must flow all the same, and rspamd recognises the messages that it knows.
-		n.log.Warn("could not read the progress of junk training; it starts over", "err", err)
-	}
+func (n *Node) newTrainer(c controller) *junk.Trainer {
 	return junk.NewTrainer(junk.TrainerConfig{
-		Lookup:     n.lookup,
-		Groups:     n.node.Mail,
-		Log:        n.log,
-		Controller: controller,
-		Password:   password,
-		Progress:   progress,
-		Save:       file.save,
+		Lookup:      n.lookup,
+		Feed:        n.feed,
+		Groups:      n.node.Mail,
+		Log:         n.log,
+		Now:         time.Now,
+		EraseWithin: n.eraseWithin,
+		Controller:  c.address,
+		Password:    c.password,
 	})
 }
 
-// trainingFile keeps the trainer's progress. It holds only counters and is not sealed.
-type trainingFile struct{ path, cluster string }
-
-type trainingRecord struct {
-	Cluster string        `json:"cluster"`
-	Lessons junk.Progress `json:"lessons"`
+// listFilterNotes returns the line of cluster status about a filter that is not set up in full.
+func listFilterNotes(c config.Junk) []condition.Condition {
+	if c.Rspamd == "" && len(c.Milters) == 0 {
+		return []condition.Condition{filterMissing.New("",
+			"there is no spam filter, so most spam reaches INBOX; run on each node: altmail filter setup")}
+	}
+	if c.Rspamd != "" && c.RspamdController == "" {
+		return []condition.Condition{trainingOff.New("",
+			"rspamd does not learn from the users; set junk.rspamd_controller (altmail config set)")}
+	}
+	return nil
 }
 
-// load returns no progress for another incarnation of the cluster, whose lessons may have had the
-// same numbers. Each recovery or restore starts a new incarnation (R23).
-func (f trainingFile) load() (junk.Progress, error) {
-	b, err := os.ReadFile(f.path)
-	if errors.Is(err, os.ErrNotExist) {
-		return junk.Progress{}, nil
+// listClassifierConditions returns the line of cluster status about a classifier that does not judge.
+func (n *Node) listClassifierConditions() []condition.Condition {
+	trainer := n.junk.trainer.Load()
+	if trainer == nil {
+		return nil
 	}
-	if err != nil {
-		return junk.Progress{}, err
-	}
-	var r trainingRecord
-	if err := json.Unmarshal(b, &r); err != nil {
-		return junk.Progress{}, fmt.Errorf("decode %s: %w", f.path, err)
-	}
-	if r.Cluster != f.cluster || r.Lessons == nil {
-		return junk.Progress{}, nil
-	}
-	return r.Lessons, nil
+	return describeClassifier(trainer.Stats())
 }
 
-func (f trainingFile) save(p junk.Progress) error {
-	b, err := json.Marshal(trainingRecord{f.cluster, p})
-	if err != nil {
-		return err
+func describeClassifier(s junk.TrainerStats) []condition.Condition {
+	if s.LacksStorage {
+		return []condition.Condition{filterCannotLearn.New("",
+			"its rspamd cannot learn, because the classifier has no Redis server; configure one, or use ours (altmail filter setup, docs/filtering.md)")}
 	}
-	return datadir.WriteFile(f.path, b)
+	if s.Err != nil || (s.NeededJunk == 0 && s.NeededWanted == 0) {
+		return nil
+	}
+	if s.IsRefilling {
+		return []condition.Condition{lessonsNeeded.New("",
+			"its spam filter is learning from stored mail, with %d lessons left; wait, and run altmail cluster status again", s.Pending)}
+	}
+	if s.HasJudged {
+		return []condition.Condition{lessonsLost.New("",
+			"its spam filter has forgotten deleted mail, and needs %d more lessons of spam and %d of good mail to judge by them again; "+
+				"keep junk for longer (altmail plan set --expire-junk)", s.NeededJunk, s.NeededWanted)}
+	}
+	return []condition.Condition{lessonsNeeded.New("",
+		"its spam filter needs %d more lessons of spam and %d of good mail, and uses only fixed rules until then; "+
+			"users teach it by sorting their mail, and so does imported mail (docs/filtering.md)", s.NeededJunk, s.NeededWanted)}
 }
 
 // junkWarnings returns the lines of cluster status about failing filters.
@@ -219,7 +230,7 @@ func (n *Node) junkWarnings() (out []condition.Condition) {
 	}
 	if t := n.junk.trainer.Load(); t != nil && t.Stats().Err != nil {
 		out = append(out, trainingFailing.New("",
-			"it cannot train rspamd and will catch up later; its log gives the reason (journalctl -u altmail)"))
+			"it cannot train rspamd and will catch up later; check that rspamd and Redis run. Its log gives the reason (journalctl -u altmail)"))
 	}
 	return out
 }
@@ -238,8 +249,13 @@ func (n *Node) junkMetrics(gauge gaugeFunc, count countFunc) {
 		return
 	}
 	t := trainer.Stats()
-	gauge("altmail_junk_training_up", "0 while this node cannot train rspamd.", boolToFloat(t.Err == nil))
+	gauge("altmail_junk_training_up", "0 while this node cannot train rspamd.", boolToFloat(t.Err == nil && !t.LacksStorage))
+	gauge("altmail_junk_lessons_pending", "Lessons or changed accounts that wait for the training.", float64(t.Pending))
+	for kind, v := range map[string]int{"junk": t.KnownJunk, "wanted": t.KnownWanted} {
+		gauge("altmail_junk_learned", "Messages that the classifier of this node's rspamd holds.", float64(v), "kind", kind)
+	}
+	count("altmail_junk_renewals_total", "Replacements of the classifier by one that has learned a new sample.", t.Renewals)
 	for result, v := range map[string]uint64{"junk": t.Junk, "wanted": t.Wanted, "skipped": t.Skipped} {
-		count("altmail_junk_lessons_total", "Moves into and out of Junk that this node has processed.", v, "result", result)
+		count("altmail_junk_lessons_total", "Lessons that this node has offered to rspamd.", v, "result", result)
 	}
 }

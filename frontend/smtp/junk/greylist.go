@@ -20,7 +20,7 @@ import (
 
 const (
 	// A sender is remembered for one to two generations after its last message.
-	generation = 72 * time.Hour
+	generationLength = 72 * time.Hour
 	// maxSeen bounds a generation. When it is full, new senders are not greylisted.
 	maxSeen = 1 << 18
 	// peerWait is how long a message waits for the other nodes' answers.
@@ -73,11 +73,11 @@ func (g *greylist) mergeSightings(seen []sighting) (ripe bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Since(g.start)
-	if age := now - g.turned; age >= generation {
+	if age := now - g.turned; age >= generationLength {
 		g.old = g.young
 		g.young = map[uint64]time.Duration{}
 		g.turned = now
-		if age >= 2*generation {
+		if age >= 2*generationLength {
 			g.old = nil
 		}
 	}

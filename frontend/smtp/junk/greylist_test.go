@@ -59,7 +59,7 @@ func TestGreylist(t *testing.T) {
 		try("another network", b, "192.0.3.1", false, "anna")
 		try("another recipient", b, "192.0.2.1", false, "anna", "bo")
 		for range 3 {
-			<-time.After(generation)
+			<-time.After(generationLength)
 			try("a regular sender", b, "192.0.2.1", true, "anna")
 		}
 		try("forgotten", b, "192.0.2.1", false, "bo")

@@ -1,5 +1,5 @@
 // Package junk decides whether mail is accepted, treated as junk, deferred
-// or refused, and trains rspamd with the users' corrections. See docs/design/receiving.md.
+// or refused, and trains rspamd with the mail that users sort. See docs/design/receiving.md.
 package junk
 
 import (
@@ -76,6 +76,8 @@ type Config struct {
 	Timeout time.Duration
 	// OnFailure is the action if a filter gives no verdict: Accept or Defer.
 	OnFailure Action
+	// WaitForRefill is called before the filters see mail from another server; see Trainer.WaitForRefill.
+	WaitForRefill func(context.Context)
 
 	DNS        *dns.Resolver
 	Blocklists []string
@@ -219,6 +221,9 @@ func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 	client := m.Client.Addr().Unmap().WithZone("")
 	m.Client = netip.AddrPortFrom(client, m.Client.Port())
 	stranger := client.IsValid() && !isInNetworks(client, j.cfg.Trusted)
+	if m.User == "" && j.cfg.WaitForRefill != nil {
+		j.cfg.WaitForRefill(ctx)
+	}
 	f, listed := j.runFilters(ctx, m, stranger && m.User == "")
 	v := Verdict{Outcome: f.Outcome, Text: f.text, Fields: f.fields, Forwarder: j.isForwarder(m)}
 	if m.User != "" {

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"strings"
 	"sync"
-	"time"
 )
 
 // maxReply bounds an answer of rspamd.
@@ -60,30 +59,49 @@ func (l *loan) end() {
 	l.r = nil
 }
 
-// call posts size bytes, or makes a GET request if body is nil.
-func (r rspamd) call(ctx context.Context, path string, h http.Header, body io.Reader, size int64) (status int, reply []byte, err error) {
+// response is an answer of rspamd. Its texts may quote the message, so they are never logged.
+type response struct {
+	status     int
+	statusLine string
+	body       []byte
+}
+
+// call posts a body, or makes a GET request if body is nil.
+func (r rspamd) call(ctx context.Context, path string, h http.Header, body []byte) (response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost"+path, nil)
 	if err != nil {
-		return 0, nil, err
+		return response{}, err
 	}
+	req.Header = h
 	if body != nil {
-		l := &loan{r: body}
+		l := &loan{r: bytes.NewReader(body)}
 		defer l.end()
 		req.Method = http.MethodPost
-		req.Header = h
 		req.Body = io.NopCloser(l)
-		req.ContentLength = size
+		req.ContentLength = int64(len(body))
 	}
 	resp, err := r.transport.RoundTrip(req)
 	if err != nil {
-		return 0, nil, err
+		return response{}, hideAnswer(ctx, err)
 	}
 	defer resp.Body.Close()
-	reply, err = io.ReadAll(io.LimitReader(resp.Body, maxReply))
+	reply, err := io.ReadAll(io.LimitReader(resp.Body, maxReply))
 	if err != nil {
-		return 0, nil, fmt.Errorf("read rspamd's answer: %w", err)
+		return response{}, fmt.Errorf("read rspamd's answer: %w", err)
 	}
-	return resp.StatusCode, reply, nil
+	return response{status: resp.StatusCode, statusLine: resp.Status, body: reply}, nil
+}
+
+// hideAnswer returns an error of the HTTP transport in a form that may be logged. The transport
+// quotes a malformed header, and rspamd puts the Message-ID into its status line.
+func hideAnswer(ctx context.Context, err error) error {
+	if _, isNetwork := errors.AsType[*net.OpError](err); isNetwork {
+		return err
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return errors.New("rspamd gave no valid answer")
 }
 
 // statusError is an unexpected HTTP status. The text of rspamd's answer is left out,
@@ -93,12 +111,12 @@ type statusError int
 func (e statusError) Error() string { return fmt.Sprintf("rspamd answered with status %d", int(e)) }
 
 func (r rspamd) probe(ctx context.Context) error {
-	status, _, err := r.call(ctx, "/ping", nil, nil, 0)
+	answer, err := r.call(ctx, "/ping", http.Header{}, nil)
 	if err != nil {
 		return err
 	}
-	if status != http.StatusOK {
-		return statusError(status)
+	if answer.status != http.StatusOK {
+		return statusError(answer.status)
 	}
 	return nil
 }
@@ -119,14 +137,14 @@ func (r rspamd) scan(ctx context.Context, m *Message) (finding, error) {
 	for _, to := range m.To {
 		h.Add("Rcpt", "<"+sanitizeText(to.Address)+">")
 	}
-	status, reply, err := r.call(ctx, "/checkv2", h, bytes.NewReader(m.Raw), int64(len(m.Raw)))
+	answer, err := r.call(ctx, "/checkv2", h, m.Raw)
 	if err != nil {
 		return finding{}, err
 	}
-	if status != http.StatusOK {
-		return finding{}, statusError(status)
+	if answer.status != http.StatusOK {
+		return finding{}, statusError(answer.status)
 	}
-	return parseScan(reply)
+	return parseScan(answer.body)
 }
 
 func parseScan(reply []byte) (f finding, err error) {
@@ -183,35 +201,4 @@ func sanitizeText(s string) string {
 		}
 		return r
 	}, s[:min(len(s), 512)])
-}
-
-// learnTimeout bounds one lesson.
-const learnTimeout = time.Minute
-
-// learnMessage teaches a message to the controller. learned is false if rspamd had no use for it.
-func (r rspamd) learnMessage(ctx context.Context, password string, junk bool, body io.Reader, size int64) (learned bool, err error) {
-	path := "/learnham"
-	if junk {
-		path = "/learnspam"
-	}
-	h := http.Header{}
-	if password != "" {
-		h.Set("Password", password)
-	}
-	status, reply, err := r.call(ctx, path, h, body, size)
-	switch {
-	case err != nil:
-		return false, err
-	case status == http.StatusOK:
-		return true, nil
-	case status/100 == 2: // too few words, or known already
-		return false, nil
-	}
-	// rspamd 3.4 reports a known message with status 404.
-	for _, text := range []string{"already learned", "already in class", "conditions denied", "less tokens"} {
-		if bytes.Contains(reply, []byte(text)) {
-			return false, nil
-		}
-	}
-	return false, statusError(status)
 }

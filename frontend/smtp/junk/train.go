@@ -3,198 +3,265 @@ package junk
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"log/slog"
-	"net"
-	"net/http"
+	"math"
+	"slices"
 	"sync"
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 const (
-	// groupLimit is how long the lessons of one group may take without progress.
-	groupLimit = 2 * learnTimeout
-	// giveUpAfter is how long one lesson may hold up the others while rspamd is reachable.
-	giveUpAfter = time.Hour
-	// maxLesson is the size of the largest message that is taught.
-	maxLesson = 10 << 20
+	// readTimeout bounds one wait for the mail store.
+	readTimeout = 20 * time.Second
+	// accountsPerStep bounds the changed accounts that one step reads.
+	accountsPerStep = 200
+	// teachersPerStep bounds those of them that have lessons, which wait in memory.
+	teachersPerStep = 25
+	// statisticsInterval is the time between two looks at an operator's own rspamd, which logs each.
+	statisticsInterval = time.Minute
+	// syncRetry is the pause of a trainer that waits for its node to catch up.
+	syncRetry = 250 * time.Millisecond
 )
-
-// Progress holds the number of the last finished lesson of each mail group.
-type Progress map[cluster.GroupID]uint64
 
 // TrainerConfig configures a Trainer. Only Password may be empty.
 type TrainerConfig struct {
 	Lookup *lookup.Reader
+	Feed   *change.Feed
 	Groups func() []cluster.GroupID
 	Log    *slog.Logger
+	Now    func() time.Time
+	// EraseWithin returns the time within which the classifier must forget deleted mail.
+	EraseWithin func() time.Duration
 
 	Controller string // rspamd's controller: host:port or unix:path
 	Password   string
-
-	// Progress is the value that was last saved. Save stores it durably on this node.
-	Progress Progress
-	Save     func(Progress) error
 }
 
-// TrainerStats are a Trainer's counters.
+// TrainerStats describe a Trainer and its classifier.
 type TrainerStats struct {
-	Junk, Wanted uint64 // messages that rspamd learned
-	Skipped      uint64
-	Err          error // why training is stalled, or nil
+	// Junk and Wanted count the lessons that rspamd has learned, and Skipped the others.
+	Junk, Wanted, Skipped uint64
+	Renewals              uint64
+	// Pending is the number of lessons or changed accounts that wait. It is 0 only if no work is left.
+	Pending int
+	// Err is why training is stalled, or nil.
+	Err error
+
+	// KnownJunk and KnownWanted are the messages that the classifier holds now. It judges once it
+	// has got NeededJunk and NeededWanted more. All four are 0 until rspamd has answered.
+	KnownJunk, KnownWanted   int
+	NeededJunk, NeededWanted int
+	// HasJudged is set if a classifier of our configuration has had enough lessons at some time.
+	HasJudged bool
+	// IsRefilling is set while a classifier of our configuration waits for its first sample.
+	IsRefilling bool
+	// LacksStorage is set if rspamd has nowhere to keep lessons.
+	LacksStorage bool
 }
 
-// Trainer teaches this node's rspamd the moves into and out of Junk, in their order.
+func (s *TrainerStats) countLesson(class class, result lessonResult) {
+	switch {
+	case result != learned:
+		s.Skipped++
+	case class == classJunk:
+		s.Junk++
+	default:
+		s.Wanted++
+	}
+}
+
+// Trainer teaches this node's rspamd from the mail that users have sorted. It keeps nothing on disk:
+// it begins with a sample of stored mail, follows the changes, and starts over each day.
+// Only Stats and WaitForRefill may be called beside Step.
 type Trainer struct {
-	cfg    TrainerConfig
-	rspamd rspamd
-	stuck  map[cluster.GroupID]time.Time // since when the group's next lesson has failed
-	dirty  bool                          // the progress is not saved
+	cfg        TrainerConfig
+	controller controller
+	finder     lessonFinder
+	changes    *change.Subscription
 
-	mu    sync.Mutex
-	stats TrainerStats
+	changed       map[mailstore.AccountID]bool
+	hasLostEvents bool
+	state         classifierState
+	stateRead     time.Time   // zero if the state is in doubt
+	current       *generation // nil while the classifier needs a sample
+
+	refillDeadline time.Time
+	releaseMail    func() // ends the last holdMail
+
+	mu       sync.Mutex
+	stats    TrainerStats
+	refilled <-chan struct{}
 }
 
-// NewTrainer returns a Trainer.
+// NewTrainer returns a Trainer, which must be closed.
 func NewTrainer(cfg TrainerConfig) *Trainer {
-	return &Trainer{cfg: cfg, rspamd: newRspamd(cfg.Controller), stuck: map[cluster.GroupID]time.Time{}}
+	return &Trainer{
+		cfg:         cfg,
+		controller:  controller{newRspamd(cfg.Controller), cfg.Password},
+		finder:      lessonFinder{lookup: cfg.Lookup, moves: moveLogs{}, now: cfg.Now},
+		changes:     cfg.Feed.Subscribe(0),
+		changed:     map[mailstore.AccountID]bool{},
+		releaseMail: func() {},
+		stats:       TrainerStats{Pending: 1},
+	}
 }
 
-// Stats returns the counters.
+// Close ends the Trainer's subscription to changes.
+func (t *Trainer) Close() { t.changes.Close() }
+
+// Stats returns the counters and the state of the classifier.
 func (t *Trainer) Stats() TrainerStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.stats
 }
 
-// TeachLessons teaches all new lessons. Its errors are tolerated, because Stats reports them.
-func (t *Trainer) TeachLessons(ctx context.Context) error {
-	groups := job.NewBatch(ctx, "group", groupLimit)
-	for _, g := range t.cfg.Groups() {
-		groups.Do(g, func(ctx context.Context) error { return t.teachGroup(ctx, g) })
-	}
+func (t *Trainer) changeStats(edit func(*TrainerStats)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.stats.Err = groups.Err()
-	return job.Tolerate(t.stats.Err)
+	edit(&t.stats)
 }
 
-func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
-	for {
-		job.ReportProgress(ctx)
-		if err := t.saveProgress(); err != nil {
+// Step renews the classifier if that is due, and teaches the lessons in changed accounts. An error
+// that stalls the training is tolerated, because Stats reports it.
+func (t *Trainer) Step(ctx context.Context) (job.Result, error) {
+	accounts := job.NewBatch(ctx, "account", readTimeout)
+	err := t.trainClassifier(ctx, accounts)
+	if _, isBehind := errors.AsType[notCurrentError](err); isBehind {
+		return job.Result{Idle: true, Next: syncRetry}, nil
+	}
+	t.changeStats(func(s *TrainerStats) { s.Err = err })
+	if err != nil {
+		t.stateRead = time.Time{}
+		return job.Result{}, job.Tolerate(err)
+	}
+	t.collectEvents()
+	t.changeStats(func(s *TrainerStats) { s.Pending = len(t.changed) })
+	return job.Result{}, accounts.Err()
+}
+
+func (t *Trainer) trainClassifier(ctx context.Context, accounts *job.Batch) error {
+	t.collectEvents()
+	if err := t.checkClassifier(ctx); err != nil {
+		return err
+	}
+	if t.isRenewalDue() {
+		if err := t.renewClassifier(ctx, accounts); err != nil {
 			return err
 		}
-		lesson, found, err := t.cfg.Lookup.Lesson(g, t.cfg.Progress[g])
-		if err != nil {
-			return err
-		}
-		if !found || ctx.Err() != nil {
+	}
+	return t.teachChanges(ctx, accounts)
+}
+
+// checkClassifier reads the classifier's state, and asks for a sample if it has lost its lessons.
+func (t *Trainer) checkClassifier(ctx context.Context) error {
+	readState := t.controller.readState
+	if !t.state.isRenewable && !t.stateRead.IsZero() {
+		if t.cfg.Now().Sub(t.stateRead) < statisticsInterval {
 			return nil
 		}
-
-		learned := false
-		err = boundary.Run(boundary.Junk, func() (err error) {
-			learned, err = t.teachMessage(ctx, lesson)
-			return err
-		})
-		if err != nil {
-			retry := t.noteFailure(g, err)
-			if retry {
-				return err
-			}
-			t.cfg.Log.Warn("junk: a message is left out of training", "group", g, "err", err)
-		}
-
-		delete(t.stuck, g)
-		t.cfg.Progress[g] = lesson.Number
-		t.dirty = true
-		t.countLesson(lesson, learned)
+		readState = t.controller.readStatistics // it would log our endpoint as an error
 	}
-}
-
-// saveProgress saves the progress if it has changed.
-func (t *Trainer) saveProgress() error {
-	if !t.dirty {
-		return nil
+	state, err := readState(ctx)
+	if err != nil {
+		return err
 	}
-	if err := t.cfg.Save(t.cfg.Progress); err != nil {
-		return fmt.Errorf("save the progress: %w", err)
+	isSame := state.isRenewable == t.state.isRenewable && state.generation == t.state.generation &&
+		state.hasStorage == t.state.hasStorage
+	hasShrunk := 2*sumLessons(state.learned) < sumLessons(t.state.learned)
+	if !isSame || hasShrunk {
+		t.current = nil
 	}
-	t.dirty = false
+	t.setState(state)
 	return nil
 }
 
-// noteFailure notes that a group's next lesson has failed, and reports whether to try it again.
-// An outage is not the lesson's fault, so it restarts the time until the lesson is given up.
-func (t *Trainer) noteFailure(g cluster.GroupID, err error) (retry bool) {
-	if isOutage(err) || t.stuck[g].IsZero() {
-		t.stuck[g] = time.Now()
-	}
-	return time.Since(t.stuck[g]) < giveUpAfter && !boundary.IsPanic(err)
+func sumLessons(counts [classes]int) int { return counts[classWanted] + counts[classJunk] }
+
+func (t *Trainer) setState(state classifierState) {
+	t.state = state
+	t.stateRead = t.cfg.Now()
+	t.changeStats(func(s *TrainerStats) {
+		s.KnownJunk = state.learned[classJunk]
+		s.KnownWanted = state.learned[classWanted]
+		s.NeededJunk = max(0, minLearned-s.KnownJunk)
+		s.NeededWanted = max(0, minLearned-s.KnownWanted)
+		s.HasJudged = s.HasJudged || (state.isRenewable && canJudge(state.learned))
+		s.IsRefilling = state.isRenewable && state.generation == ""
+		s.LacksStorage = !state.hasStorage
+	})
 }
 
-func (t *Trainer) countLesson(lesson mailstore.Lesson, learned bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	switch {
-	case !learned:
-		t.stats.Skipped++
-	case lesson.Junk:
-		t.stats.Junk++
-	default:
-		t.stats.Wanted++
-	}
-}
-
-// isOutage reports whether an error cannot be the fault of one message.
-func isOutage(err error) bool {
-	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-		return true
-	}
-	return errors.Is(err, cluster.ErrUnavailable) ||
-		errors.Is(err, statusError(http.StatusUnauthorized)) ||
-		errors.Is(err, statusError(http.StatusForbidden))
-}
-
-// teachMessage sends one message to rspamd. It skips deleted mail and locked accounts.
-func (t *Trainer) teachMessage(ctx context.Context, l mailstore.Lesson) (learned bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
-	defer cancel()
-	defer func() {
-		if errors.Is(err, mailstore.ErrNoAccount) || errors.Is(err, mailstore.ErrExpunged) ||
-			errors.Is(err, mailstore.ErrLocked) {
-			err = nil
+// collectEvents notes the accounts that have changed.
+func (t *Trainer) collectEvents() {
+	for _, event := range t.changes.Take() {
+		if event.Account == 0 {
+			t.hasLostEvents = t.hasLostEvents || event.Reset
+		} else {
+			t.changed[event.Account] = true
 		}
-	}()
-	a, err := t.cfg.Lookup.Open(ctx, l.Account)
+	}
+}
+
+// recoverLostEvents finds the changed accounts after a snapshot, or after more events than the feed keeps.
+func (t *Trainer) recoverLostEvents() error {
+	if !t.hasLostEvents {
+		return nil
+	}
+	all, err := t.cfg.Lookup.ListModSeqs()
 	if err != nil {
-		return false, err
+		return err
 	}
-	if a.Locked() {
-		return false, nil
+	for id, modSeq := range all {
+		if modSeq > t.current.examined[id] {
+			t.changed[id] = true
+		}
 	}
-	c, err := a.ReadContent(l.Content)
-	if err != nil {
-		return false, err
+	t.hasLostEvents = false
+	return nil
+}
+
+// teachChanges teaches the new lessons of some changed accounts. If it fails, they stay changed.
+func (t *Trainer) teachChanges(ctx context.Context, accounts *job.Batch) error {
+	if err := t.recoverLostEvents(); err != nil {
+		return err
 	}
-	if c.Size > maxLesson {
-		return false, nil
+	g := t.current
+	var found pool
+	examined := map[mailstore.AccountID]mailstore.ModSeq{}
+	for id := range t.changed {
+		if len(examined) == accountsPerStep || len(found) == teachersPerStep {
+			break
+		}
+		accounts.Do(id, func(ctx context.Context) error {
+			all, upTo, err := t.finder.listLessons(ctx, id, g.examined[id])
+			if err != nil {
+				return err
+			}
+			examined[id] = upTo
+			// A user who has just read a message in Junk may be about to rescue it.
+			all = slices.DeleteFunc(all, func(l lesson) bool { return l.basis == uncontested || !g.admitLesson(l) })
+			if len(all) > 0 {
+				found = append(found, all)
+			}
+			return nil
+		})
 	}
-	body, err := a.OpenBody(ctx, c)
-	if err != nil {
-		return false, err
+	if err := t.teachLessons(ctx, g, found.draw(math.MaxInt)); err != nil {
+		return err
 	}
-	defer body.Close()
-	// The prefix is left out: it holds the earlier verdict and the account's address.
-	start := int64(len(c.Prefix))
-	text := io.NewSectionReader(body, start, body.Size()-start)
-	return t.rspamd.learnMessage(ctx, t.cfg.Password, l.Junk, text, text.Size())
+	for id, upTo := range examined {
+		g.examined[id] = upTo
+		delete(t.changed, id)
+	}
+	if len(found) == 0 {
+		return nil
+	}
+	return t.checkClassifier(ctx)
 }

@@ -1,158 +1,481 @@
 package junk
 
 import (
-	"errors"
-	"io"
+	"context"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// school is a world with a fake controller.
+const eraseWithin = 7 * 24 * time.Hour
+
+// school is a world with a fake controller and its trainer.
 type school struct {
 	*world
+	rspamd  *fakeController
 	address string
-	saved   Progress
-	saveErr error
-
-	mu      sync.Mutex
-	status  int
-	reply   string
-	lessons []string
+	trainer *Trainer
 }
 
-func newSchool(w *world) *school {
-	s := &school{world: w, saved: Progress{}, status: http.StatusOK}
-	s.address = serveHTTP(w.T, func(rw http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.status == http.StatusOK && r.Header.Get("Password") == "secret" {
-			s.lessons = append(s.lessons, r.URL.Path+" "+strings.TrimSpace(string(body)))
-		}
-		rw.WriteHeader(s.status)
-		io.WriteString(rw, s.reply)
-	})
+// newSchool returns a school whose trainer has taught its first, empty sample.
+func newSchool(t *testing.T, rspamd *fakeController) *school {
+	s := &school{world: newWorld(t), rspamd: rspamd, address: serveHTTP(t, rspamd.ServeHTTP)}
+	s.restartNode()
+	s.train()
 	return s
 }
 
-func (s *school) answer(status int, reply string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.status, s.reply = status, reply
-}
-
-// start returns the trainer of a node that has just started.
-func (s *school) start() *Trainer {
-	return NewTrainer(TrainerConfig{
-		Lookup: s.Lookup, Groups: s.Mail, Log: slog.New(slog.DiscardHandler), Controller: s.address, Password: "secret", Progress: maps.Clone(s.saved),
-		Save: func(p Progress) error {
-			if s.saveErr == nil {
-				s.saved = maps.Clone(p)
-			}
-			return s.saveErr
-		},
+func (s *school) restartNode() {
+	s.trainer = NewTrainer(TrainerConfig{
+		Lookup: s.Lookup, Feed: s.Feed, Groups: s.Mail, Log: slog.New(slog.DiscardHandler), Now: s.Now,
+		EraseWithin: func() time.Duration { return eraseWithin }, Controller: s.address, Password: "secret",
 	})
+	s.Cleanup(s.trainer.Close)
 }
 
-func (s *school) round(t *Trainer, ok bool, want string) {
+func (s *school) restartRedis() {
+	s.rspamd.change(func() { s.rspamd.active, s.rspamd.next = fakeClassifier{}, fakeClassifier{} })
+}
+
+func (s *school) watchLessons(fn func(text string) int) {
+	s.rspamd.change(func() { s.rspamd.onLesson = fn })
+}
+
+// train runs the trainer until it has no work left.
+func (s *school) train() {
 	s.Helper()
-	err := t.TeachLessons(s.Context())
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if got := strings.Join(s.lessons, ", "); got != want || ok != (err == nil) {
-		s.Errorf("taught %q with error %v; want %q", got, err, want)
+	for range 100 {
+		_, err := s.trainer.Step(s.Context())
+		s.must(err)
+		if s.trainer.Stats().Pending == 0 {
+			return
+		}
 	}
-	s.lessons = nil
+	s.Fatalf("the training does not end: %+v", s.trainer.Stats())
+}
+
+// expectLessons trains, and checks what the active classifier then holds.
+func (s *school) expectLessons(want map[string]class) {
+	s.Helper()
+	s.train()
+	var got map[string]class
+	s.rspamd.change(func() { got = maps.Clone(s.rspamd.active.lessons) })
+	if !maps.Equal(got, want) {
+		s.Errorf("the classifier holds %v, want %v", got, want)
+	}
+}
+
+// expectCounts trains, and checks how many lessons the active classifier then holds.
+func (s *school) expectCounts(wanted, junk int) {
+	s.Helper()
+	s.train()
+	var got [classes]int
+	s.rspamd.change(func() { got = s.rspamd.active.countLessons() })
+	if got[classWanted] != wanted || got[classJunk] != junk {
+		s.Errorf("the classifier holds %d wanted and %d junk messages, want %d and %d", got[classWanted], got[classJunk], wanted, junk)
+	}
+}
+
+// store delivers a message that is only a text, as junk if verdict is not empty.
+func (w *world) store(a *lookup.Account, mailbox, text string, verdict Reason) {
+	to := commit.Recipient{Account: a.ID(), Mailbox: mailbox, Prefix: []byte("Delivered-To: x@example.org\r\n")}
+	to.InternalDate = w.Now()
+	if verdict != "" {
+		to.Prefix = append(to.Prefix, Field(verdict)...)
+	}
+	w.must(w.Commit.Deliver(w.Context(), commit.NewOp(), w.parse("\r\n"+text), []commit.Recipient{to})[0])
+}
+
+func (w *world) storeMany(a *lookup.Account, mailbox, text string, verdict Reason, count int) {
+	for i := range count {
+		w.store(a, mailbox, fmt.Sprint(text, " ", a.ID(), " ", mailbox, " ", i), verdict)
+	}
+}
+
+// selectAll returns a mailbox and all its UIDs.
+func (w *world) selectAll(a *lookup.Account, name string) (mailstore.MailboxID, []mailstore.Range) {
+	w.Helper()
+	box, err := a.Mailbox(name)
+	w.must(err)
+	return box.ID, []mailstore.Range{{First: 1, Last: box.UIDNext}}
 }
 
 // copy copies or moves all messages of a mailbox.
 func (w *world) copy(a *lookup.Account, from, to string, move bool) {
 	w.Helper()
-	source, err := a.Mailbox(from)
-	w.must(err)
-	target, err := a.Mailbox(to)
-	w.must(err)
-	_, err = w.Commit.Copy(w.Context(), a, source.ID, []mailstore.Range{{First: 1, Last: source.UIDNext}}, target.ID, move)
+	source, all := w.selectAll(a, from)
+	target, _ := w.selectAll(a, to)
+	_, err := w.Commit.Copy(w.Context(), a, source, all, target, move)
 	w.must(err)
 }
 
-func TestTraining(t *testing.T) {
-	s := newSchool(newWorld(t))
-	trainer := s.start()
-	s.deliver(s.anna, "Junk", "\r\none")
-	s.copy(s.anna, "Junk", "Trash", true)
-	s.copy(s.anna, "Trash", "Archive", true)
-	s.deliver(s.anna, "Junk", "\r\ntwo")
-	s.round(trainer, true, "")
+func (w *world) flagAll(a *lookup.Account, mailbox string, flags mailstore.Flags, keywords ...string) {
+	w.Helper()
+	box, all := w.selectAll(a, mailbox)
+	_, err := w.Commit.Store(w.Context(), a, box, all, commit.FlagChange{Mode: commit.Add, Flags: flags, Keywords: keywords})
+	w.must(err)
+}
 
-	s.copy(s.anna, "Junk", "INBOX", true)
-	s.copy(s.anna, "Archive", "Junk", false)
-	s.round(trainer, true, "/learnham two, /learnspam one")
-	s.round(trainer, true, "")
-	s.round(s.start(), true, "")
+func (w *world) expungeAll(a *lookup.Account, mailbox string) {
+	w.Helper()
+	w.flagAll(a, mailbox, mailstore.FlagDeleted)
+	box, all := w.selectAll(a, mailbox)
+	_, _, err := w.Commit.Expunge(w.Context(), a, box, all)
+	w.must(err)
+}
 
-	s.copy(s.anna, "INBOX", "Junk", true)
-	s.answer(http.StatusInternalServerError, "")
-	s.round(trainer, false, "")
-	s.answer(http.StatusOK, "")
-	trainer = s.start()
-	s.round(trainer, true, "/learnspam two")
-
-	// While the progress cannot be saved, the trainer neither repeats nor goes on.
-	s.copy(s.anna, "Junk", "INBOX", true)
-	s.saveErr = errors.New("disk full")
-	s.round(trainer, false, "/learnham one")
-	s.round(trainer, false, "")
-	s.saveErr = nil
-	s.round(trainer, true, "/learnham two")
-	if got := trainer.Stats(); got != (TrainerStats{Junk: 1, Wanted: 2}) {
-		t.Errorf("%+v", got)
+// playStory delivers a message to INBOX, or to Junk if its story begins with "caught". Each further
+// step is a flag, a keyword, a mailbox to move it to, or "+" and a mailbox to copy it to.
+func (w *world) playStory(a *lookup.Account, story string) {
+	steps := strings.Split(story, ", ")
+	at, verdict := "INBOX", Reason("")
+	if steps[0] == "caught" {
+		at, verdict, steps = "Junk", ByRspamd, steps[1:]
+	}
+	w.store(a, at, story, verdict)
+	flags := map[string]mailstore.Flags{`\Seen`: mailstore.FlagSeen, `\Answered`: mailstore.FlagAnswered, `\Deleted`: mailstore.FlagDeleted}
+	for _, step := range steps {
+		switch step[0] {
+		case '\\':
+			w.flagAll(a, at, flags[step])
+		case '$':
+			w.flagAll(a, at, 0, step)
+		default:
+			to, isCopy := strings.CutPrefix(step, "+")
+			if _, err := a.Mailbox(to); err != nil {
+				_, err = w.Commit.Create(w.Context(), a, to, 0)
+				w.must(err)
+			}
+			w.copy(a, at, to, !isCopy)
+			at = to
+		}
 	}
 }
 
-func TestTrainingSkips(t *testing.T) {
-	s := newSchool(newWorld(t))
-	trainer := s.start()
-	s.deliver(s.anna, "", "\r\none")
-	s.copy(s.anna, "INBOX", "Junk", true)
-	s.answer(http.StatusNotFound, `{"error":"<a@b> has been already learned as spam, ignore it"}`)
-	s.round(trainer, true, "")
+func TestWhatTeaches(t *testing.T) {
+	lessons := map[string]class{
+		`\Answered`:                 classWanted,
+		`\Answered, Work`:           classWanted,
+		`$NotJunk`:                  classWanted,
+		`$notjunk`:                  classWanted,
+		`Archive`:                   classWanted,
+		`Archive/2026`:              classWanted,
+		`INBOX/Arkiv`:               classWanted,
+		`caught, INBOX`:             classWanted,
+		`caught, +INBOX`:            classWanted,
+		`caught, $NotJunk`:          classWanted,
+		`$Junk, Junk, INBOX`:        classWanted,
+		`Junk`:                      classJunk,
+		`Archive, +Junk`:            classJunk,
+		`$Junk`:                     classJunk,
+		`$Junk, Archive`:            classJunk,
+		`$NotJunk, \Answered, Junk`: classJunk,
+		`caught, $Junk`:             classJunk,
+	}
+	others := []string{
+		`\Seen`, `Work`, `caught`, `$Junk, $NotJunk`, `Archive/Spam`, `\Answered, Sent`,
+		`Trash`, `\Answered, Trash/Old`, `Archive, \Deleted`, `Archive/Deleted Items`,
+		`caught, Trash`, `caught, Deleted Items`, `caught, +Papperskorgen`, `caught, Roskakori`,
+		`caught, $NotJunk, Roskakori`, `\Answered, Junk, Gelöschte Elemente`,
+	}
+	s := newSchool(t, &fakeController{})
+	for story := range lessons {
+		others = append(others, story)
+	}
+	for i, story := range others {
+		s.playStory(s.Account(fmt.Sprintf("user%d@example.org", i), "secret"), story)
+	}
+	s.expectLessons(lessons)
 
-	// A lesson that rspamd keeps refusing is given up, unless the password is at fault.
-	s.copy(s.anna, "Junk", "INBOX", true)
-	for _, status := range []int{http.StatusUnauthorized, http.StatusInternalServerError} {
-		s.answer(status, "")
-		s.round(trainer, false, "")
-		trainer.stuck[s.anna.Group()] = time.Now().Add(-giveUpAfter)
-		s.round(trainer, status != http.StatusUnauthorized, "")
+	// A new node finds the same lessons in the stored mail.
+	s.restartRedis()
+	s.restartNode()
+	s.expectLessons(lessons)
+}
+
+func TestLessonIsTaughtOnceUntilItChanges(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.playStory(s.anna, `\Answered`)
+	s.train()
+	s.copy(s.anna, "INBOX", "Archive", true)
+	s.expectCounts(1, 0)
+	s.copy(s.anna, "Archive", "Junk", true)
+	s.expectCounts(0, 1)
+	want := TrainerStats{Junk: 1, Wanted: 1, Renewals: 1, KnownJunk: 1, NeededJunk: 199, NeededWanted: 200}
+	if got := s.trainer.Stats(); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestAccountsThatDoNotTeach(t *testing.T) {
+	for name, exclude := range map[string]func(*school) error{
+		"opted out": func(s *school) error {
+			return commit.ChangeAccountRecord(s.Context(), s.Commit, s.bo.ID(), lookup.RecordTraining, func(r *map[string]bool) error {
+				*r = map[string]bool{"off": true} // pins the JSON
+				return nil
+			})
+		},
+		"locked": func(s *school) error {
+			_, _, err := s.Commit.LockAccount(s.Context(), s.bo.ID(), []byte("secret"))
+			return err
+		},
+		"suspended": func(s *school) error { return s.Commit.SuspendAccount(s.Context(), s.bo.ID()) },
+		"erased":    func(s *school) error { return s.Commit.CloseAccount(s.Context(), s.bo.ID()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSchool(t, &fakeController{})
+			s.storeMany(s.bo, "Archive", "good", "", 3)
+			// It applies at once, also to the lessons that have been found already.
+			s.watchLessons(func(string) int {
+				if err := exclude(s); err != nil {
+					t.Error(err)
+				}
+				return 0
+			})
+			s.expectCounts(1, 0)
+			s.Advance(renewalInterval)
+			s.expectCounts(0, 0)
+		})
+	}
+}
+
+func TestInfluenceIsBounded(t *testing.T) {
+	s := newSchool(t, &fakeController{judges: true})
+	s.storeMany(s.anna, "Archive", "good", "", 520)
+	s.storeMany(s.anna, "Junk", "spam", "", 270)
+	s.expectCounts(500, 250)
+	s.storeMany(s.anna, "INBOX", "spam", "", 40)
+	s.copy(s.anna, "INBOX", "Junk", true)
+	s.expectCounts(500, 275)
+
+	s.storeMany(s.bo, "Archive", "spam", "", 60)
+	s.storeMany(s.bo, "Junk", "good", "", 60)
+	s.expectCounts(525, 300)
+	s.store(s.bo, "Archive", "unclear", "")
+	s.store(s.bo, "Junk", "spam", "")
+	s.expectCounts(525, 301)
+
+	s.expungeAll(s.bo, "Archive")
+	s.restartNode()
+	s.expectCounts(500, 276)
+}
+
+func TestAllAccountsTogetherAreBounded(t *testing.T) {
+	g := newGeneration(classifierState{isRenewable: true}, nil, time.Time{})
+	for _, c := range []struct {
+		basis basis
+		want  int
+	}{{sorted, 2000}, {reported, 3000}} {
+		for id := range mailstore.AccountID(5000) {
+			if l := (lesson{account: id, class: classJunk, basis: c.basis}); g.admitLesson(l) {
+				g.recordLesson(l, learned)
+			}
+		}
+		if g.learned[classJunk] != c.want || g.isIncomplete != (c.basis == reported) {
+			t.Errorf("%d lessons, want %d; incomplete: %v", g.learned[classJunk], c.want, g.isIncomplete)
+		}
+	}
+}
+
+func TestCaughtSpamFillsTheSample(t *testing.T) {
+	s := newSchool(t, &fakeController{judges: true})
+	s.store(s.anna, "Junk", "spam", ByRspamd)
+	s.store(s.anna, "Junk", "good mail that the filter took for spam", ByRspamd)
+	s.store(s.anna, "Junk", "from a blocked sender", ByUser)
+	s.store(s.anna, "Junk", "from a mailing list", ByDMARC)
+	s.Advance(renewalInterval)
+	s.expectLessons(nil)
+	s.Advance(rescueTime)
+	s.expectLessons(map[string]class{"spam": classJunk})
+}
+
+// storeEnough stores as many lessons as the classifier needs.
+func (s *school) storeEnough() {
+	s.storeMany(s.anna, "Archive", "good", "", minLearned)
+	s.storeMany(s.anna, "Junk", "spam", "", minLearned)
+}
+
+// isMailHeld reports whether WaitForRefill would wait.
+func (s *school) isMailHeld() bool {
+	s.trainer.mu.Lock()
+	defer s.trainer.mu.Unlock()
+	select {
+	case <-s.trainer.refilled:
+		return false
+	default:
+		return s.trainer.refilled != nil
+	}
+}
+
+func TestRenewalForgetsWithoutAGap(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.storeEnough()
+	s.store(s.bo, "Archive", "private", "")
+	s.expectCounts(201, 200)
+	s.expungeAll(s.bo, "Archive")
+	s.watchLessons(func(string) int {
+		if !canJudge(s.rspamd.active.countLessons()) || s.isMailHeld() {
+			t.Error("mail is not judged during the renewal")
+		}
+		return 0
+	})
+	s.Advance(renewalInterval)
+	s.expectCounts(200, 200)
+
+	// Without enough lessons, the classifier stays for as long as erase_within allows.
+	s.expungeAll(s.anna, "Junk")
+	for range 4 {
+		s.Advance(renewalInterval)
+		s.expectCounts(200, 200)
+	}
+	s.restartNode()
+	s.Advance(renewalInterval)
+	s.expectCounts(200, 0)
+	if stats := s.trainer.Stats(); !stats.HasJudged || stats.NeededJunk != 200 {
+		t.Errorf("%+v", stats)
+	}
+}
+
+func TestRenewalFollowsEraseWithin(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.storeEnough()
+	s.train()
+	s.expungeAll(s.anna, "Junk")
+	s.trainer.cfg.EraseWithin = func() time.Duration { return time.Hour }
+	s.Advance(30 * time.Minute)
+	s.expectCounts(200, 0)
+}
+
+func TestMailWaitsForRefill(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.storeEnough()
+	s.train()
+
+	// Redis restarts, and once more during the refill. The second try gets no more time.
+	s.restartRedis()
+	s.watchLessons(func(string) int {
+		if !s.isMailHeld() {
+			t.Error("mail passes an empty filter")
+		}
+		s.rspamd.next = fakeClassifier{}
+		return 0
+	})
+	if _, err := s.trainer.Step(t.Context()); err == nil || s.isMailHeld() {
+		t.Fatalf("error %v; mail is held: %v", err, s.isMailHeld())
+	}
+	s.Advance(maxRefillWait)
+	s.watchLessons(func(string) int {
+		if s.isMailHeld() {
+			t.Error("mail waits beyond its bound")
+		}
+		return 0
+	})
+	s.expectCounts(200, 200)
+}
+
+func TestOnlyIncomingMailWaits(t *testing.T) {
+	w := newWorld(t)
+	waits := 0
+	j := w.judge(func(c *Config) { c.WaitForRefill = func(context.Context) { waits++ } })
+	for _, user := range []string{"", "bo@example.org"} {
+		m := letter(friend, proven, w.anna)
+		m.User = user
+		if _, err := j.Judge(t.Context(), m); err != nil || waits != 1 {
+			t.Errorf("user %q: %d waits, %v", user, waits, err)
+		}
+	}
+}
+
+func TestTrainingCatchesUp(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.playStory(s.anna, "Junk")
+	s.watchLessons(func(string) int { return http.StatusInternalServerError })
+	for range 2 * maxFailures {
+		if _, err := s.trainer.Step(t.Context()); err == nil || s.trainer.Stats().Err == nil {
+			t.Fatal("the outage is not reported")
+		}
+	}
+	s.watchLessons(nil)
+	s.expectCounts(0, 1)
+
+	// The feed replaces events by a reset when it overflows.
+	s.playStory(s.bo, "Archive")
+	s.Feed.Publish([]mailstore.Event{{Group: s.bo.Group(), Reset: true}})
+	s.expectCounts(1, 1)
+}
+
+func TestSampleWaitsForAllMail(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.playStory(s.anna, "Junk")
+	s.restartNode()
+	s.Unavailable(true)
+	result, err := s.trainer.Step(t.Context())
+	if stats := s.trainer.Stats(); !result.Idle || err != nil || stats.Renewals > 0 || stats.Err != nil {
+		t.Errorf("without a majority: %+v, %v, %+v", result, err, stats)
+	}
+	s.Unavailable(false)
+
+	// A joining node gets its mail groups after the directory.
+	s.trainer.cfg.Groups = func() []cluster.GroupID { return nil }
+	s.train()
+	s.trainer.cfg.Groups = s.Mail
+	s.expectCounts(0, 1)
+	if got := s.trainer.Stats().Renewals; got != 2 {
+		t.Errorf("%d renewals", got)
+	}
+}
+
+func TestFailingLessonsStopNobodyElse(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	tries := 0
+	s.watchLessons(func(text string) int {
+		if !strings.HasPrefix(text, "odd") {
+			return 0
+		}
+		tries++
+		return http.StatusInternalServerError
+	})
+	s.storeMany(s.bo, "Archive", "odd", "", 20)
+	s.storeMany(s.anna, "Archive", "good", "", 20)
+	s.expectCounts(20, 0)
+	if tries != 2*maxFailures {
+		t.Errorf("%d tries", tries)
+	}
+}
+
+func TestOperatorsOwnRspamd(t *testing.T) {
+	s := newSchool(t, &fakeController{isForeign: true, lacksRedis: true})
+	s.storeMany(s.anna, "Archive", "good", "", 120)
+	s.expectCounts(0, 0)
+	if !s.trainer.Stats().LacksStorage {
+		t.Error("it is not reported that rspamd cannot learn")
+	}
+	s.rspamd.change(func() { s.rspamd.lacksRedis = false })
+	s.Advance(statisticsInterval)
+	s.expectCounts(100, 0)
+	s.Advance(statisticsInterval)
+	s.train()
+	if stats := s.trainer.Stats(); stats.LacksStorage || stats.NeededWanted != 100 {
+		t.Errorf("%+v", stats)
 	}
 
-	s.answer(http.StatusOK, "")
-	s.copy(s.anna, "INBOX", "Junk", true)
-	box, err := s.anna.Mailbox("Junk")
-	s.must(err)
-	all := []mailstore.Range{{First: 1, Last: box.UIDNext}}
-	_, err = s.Commit.Store(t.Context(), s.anna, box.ID, all, commit.FlagChange{Mode: commit.Add, Flags: mailstore.FlagDeleted})
-	s.must(err)
-	_, _, err = s.Commit.Expunge(t.Context(), s.anna, box.ID, all)
-	s.must(err)
-	s.deliver(s.bo, "", "\r\ntwo")
-	s.copy(s.bo, "INBOX", "Junk", true)
-	_, _, err = s.Commit.LockAccount(t.Context(), s.bo.ID(), []byte("secret"))
-	s.must(err)
-	s.round(trainer, true, "")
-	if got := trainer.Stats(); got != (TrainerStats{Skipped: 4}) {
-		t.Errorf("%+v", got)
-	}
+	s.restartRedis()
+	s.Advance(statisticsInterval)
+	s.expectCounts(100, 0)
+
+	// Its data is the operator's, so nothing is erased.
+	s.expungeAll(s.anna, "Archive")
+	s.Advance(eraseWithin)
+	s.expectCounts(100, 0)
 }
 
 func TestOldestLessonsAreDropped(t *testing.T) {
@@ -168,7 +491,9 @@ func TestOldestLessonsAreDropped(t *testing.T) {
 		w.copy(w.anna, "INBOX", "Junk", true)
 		w.copy(w.anna, "Junk", "INBOX", true)
 	}
-	if l, _, err := w.Lookup.Lesson(w.anna.Group(), 0); l.Number != 2<<10+1 || err != nil {
-		t.Errorf("the oldest lesson is %+v, %v", l, err)
+	var numbers []uint64
+	w.must(w.Lookup.ScanLessons(w.anna.Group(), 0, func(l mailstore.Lesson) { numbers = append(numbers, l.Number) }))
+	if numbers[0] != 2<<10+1 {
+		t.Errorf("the oldest lesson has number %d", numbers[0])
 	}
 }

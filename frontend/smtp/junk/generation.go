@@ -1,0 +1,111 @@
+package junk
+
+import (
+	"time"
+
+	"altmail.se/altmail/mailstore"
+)
+
+// These are the bounds of one generation, in lessons of each class. Wanted mail has the larger part,
+// because it is more varied and a mistake about it costs more.
+var (
+	// sampleSize bounds the lessons of all accounts together.
+	sampleSize = [classes]int{classWanted: 4000, classJunk: 2000}
+	// checkedShare bounds those of one account, if the classifier checks them.
+	checkedShare = [classes]int{classWanted: 500, classJunk: 250}
+	// uncheckedShare bounds them with an operator's own configuration, which does not.
+	uncheckedShare = [classes]int{classWanted: 100, classJunk: 100}
+)
+
+const (
+	// extraReports and extraReportsOfAccount are the reports of each class that are taught beyond
+	// those bounds, so that the filter learns new spam at once.
+	extraReports          = 1000
+	extraReportsOfAccount = 25
+	// maxDisputed is how many lessons of each class an account may teach against the classifier's
+	// verdict. After those, it teaches only what the classifier confirms.
+	maxDisputed = 25
+	// maxFailures is how many of an account's lessons may fail before it is left out.
+	maxFailures = 3
+)
+
+// generation records what has been taught since a renewal began.
+type generation struct {
+	begun time.Time
+	// groups is the number of mail groups in the sample. A joining node gets them one by one.
+	groups int
+	// classifier is the one that gets the lessons. It is empty with an operator's own configuration.
+	classifier string
+	share      [classes]int
+	// isIncomplete is set once a lesson has been left out that a renewal might teach.
+	isIncomplete bool
+	// avoidsBucket is set once the bucket has failed, so that only one lesson waits for it.
+	avoidsBucket bool
+
+	// examined has, for each account, the change up to which its mail needs no further look.
+	examined map[mailstore.AccountID]mailstore.ModSeq
+	taught   map[messageKey]class
+	teachers map[mailstore.AccountID]*teacher
+	offered  [classes]int
+	learned  [classes]int
+}
+
+// teacher counts the lessons of one account.
+type teacher struct {
+	offered, disputed [classes]int
+	failures          int
+}
+
+func newGeneration(state classifierState, examined map[mailstore.AccountID]mailstore.ModSeq, now time.Time) *generation {
+	g := &generation{
+		begun:    now,
+		examined: examined,
+		taught:   map[messageKey]class{},
+		teachers: map[mailstore.AccountID]*teacher{},
+	}
+	if state.isRenewable {
+		g.classifier = nextClassifier
+		g.share = checkedShare
+		return g
+	}
+	// This classifier never forgets, so it must not get a whole new sample each day.
+	g.share = uncheckedShare
+	for class := range classes {
+		g.offered[class] = min(state.learned[class], sampleSize[class])
+	}
+	return g
+}
+
+func (g *generation) findTeacher(id mailstore.AccountID) *teacher {
+	if g.teachers[id] == nil {
+		g.teachers[id] = &teacher{}
+	}
+	return g.teachers[id]
+}
+
+// admitLesson reports whether a lesson is new and within the bounds.
+func (g *generation) admitLesson(l lesson) bool {
+	class, isKnown := g.taught[messageKey{l.account, l.content}]
+	from := g.findTeacher(l.account)
+	if (isKnown && class == l.class) || from.failures >= maxFailures {
+		return false
+	}
+	if l.basis != reported {
+		return g.offered[l.class] < sampleSize[l.class] && from.offered[l.class] < g.share[l.class]
+	}
+	if g.offered[l.class] >= sampleSize[l.class]+extraReports {
+		g.isIncomplete = true
+		return false
+	}
+	return from.offered[l.class] < g.share[l.class]+extraReportsOfAccount
+}
+
+// recordLesson counts a lesson against the bounds whatever its result, since each costs work.
+func (g *generation) recordLesson(l lesson, result lessonResult) {
+	g.taught[messageKey{l.account, l.content}] = l.class
+	g.offered[l.class]++
+	g.findTeacher(l.account).offered[l.class]++
+	if result == learned {
+		g.learned[l.class]++
+	}
+}

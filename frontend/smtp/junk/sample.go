@@ -1,0 +1,108 @@
+package junk
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+
+	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/mailstore"
+)
+
+const (
+	// maxExamined bounds the accounts that are read for one sample.
+	maxExamined = 5000
+	// enoughTeachers is the number of accounts with lessons of each class that suffices for a sample.
+	enoughTeachers = 500
+)
+
+// pool holds lessons of one class, with a list for each account.
+type pool [][]lesson
+
+// add adds an account's lessons that match. The more accounts there are, the fewer of them can be
+// drawn, so the pool stays small.
+func (p *pool) add(all []lesson, limit int, match func(lesson) bool) {
+	limit = min(limit, 1+4*sampleSize[classWanted]/(1+len(*p)))
+	var chosen []lesson
+	for _, l := range all {
+		if len(chosen) < limit && match(l) {
+			chosen = append(chosen, l)
+		}
+	}
+	if chosen != nil {
+		*p = append(*p, chosen)
+	}
+}
+
+// draw returns up to limit lessons. The lists take turns, so no account gets ahead of the others.
+func (p pool) draw(limit int) []lesson {
+	var drawn []lesson
+	for round := 0; ; round++ {
+		before := len(drawn)
+		for _, list := range p {
+			if round < len(list) && len(drawn) < limit {
+				drawn = append(drawn, list[round])
+			}
+		}
+		if len(drawn) == before {
+			return drawn
+		}
+	}
+}
+
+// orderAccounts returns the accounts to read for a sample, in random order. Those that have moved mail
+// into or out of Junk come first, because most others may be dormant.
+func (t *Trainer) orderAccounts(all map[mailstore.AccountID]mailstore.ModSeq) ([]mailstore.AccountID, error) {
+	hasMoved := map[mailstore.AccountID]bool{}
+	for _, g := range t.cfg.Groups() {
+		moves, err := t.finder.moves.readGroup(t.cfg.Lookup, g)
+		if err != nil {
+			return nil, err
+		}
+		for id := range moves.accounts {
+			hasMoved[id] = true
+		}
+	}
+	var movers, others []mailstore.AccountID
+	for id := range all {
+		if hasMoved[id] {
+			movers = append(movers, id)
+		} else {
+			others = append(others, id)
+		}
+	}
+	for _, ids := range [][]mailstore.AccountID{movers, others} {
+		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	}
+	return slices.Concat(movers, others)[:min(len(all), maxExamined)], nil
+}
+
+// drawSample returns a sample of the stored lessons of each class. It records accounts that cannot be
+// read in the batch, and leaves them out.
+func (t *Trainer) drawSample(accounts *job.Batch, g *generation) (sample [classes][]lesson, err error) {
+	ids, err := t.orderAccounts(g.examined)
+	if err != nil {
+		return sample, err
+	}
+	var wanted, junk, leftInJunk pool
+	for _, id := range ids {
+		if len(wanted) >= enoughTeachers && len(junk) >= enoughTeachers {
+			break
+		}
+		accounts.Do(id, func(ctx context.Context) error {
+			all, _, err := t.finder.listLessons(ctx, id, 0)
+			wanted.add(all, g.share[classWanted], func(l lesson) bool { return l.class == classWanted })
+			junk.add(all, g.share[classJunk], func(l lesson) bool { return l.class == classJunk && l.basis != uncontested })
+			leftInJunk.add(all, g.share[classJunk], func(l lesson) bool { return l.basis == uncontested })
+			return err
+		})
+	}
+	sample[classWanted] = wanted.draw(sampleSize[classWanted])
+	sample[classJunk] = junk.draw(sampleSize[classJunk])
+
+	// The better the filter is, the less users report, so its own catch must fill the gap. It fills
+	// no more, because it contains the filter's mistakes.
+	gap := max(2*minLearned, len(sample[classWanted])/2) - len(sample[classJunk])
+	sample[classJunk] = append(sample[classJunk], leftInJunk.draw(gap)...)
+	return sample, nil
+}
