@@ -26,6 +26,7 @@ type accountSetCmd struct {
 	ExpireTrash *expiryTime `help:"Expunge messages after this long in Trash, such as 30d; 0 is never, and plan returns to the plan's time." placeholder:"DURATION"`
 	ExpireJunk  *expiryTime `help:"Expunge messages after this long in Junk, such as 30d; 0 is never, and plan returns to the plan's time." placeholder:"DURATION"`
 	JunkInInbox *bool       `help:"Deliver junk to INBOX, the only folder that POP3 shows, or again to Junk." negatable:""`
+	Training    *bool       `help:"Let the spam filter learn from the account's mail, or not. The user can change this on the page." negatable:""`
 	Undelete    *expiryTime `help:"Keep deleted mail recoverable for this long, such as 3d; 0 is off, and plan returns to the plan's time. Older deleted mail is dropped." placeholder:"DURATION"`
 }
 
@@ -49,7 +50,7 @@ func (c *accountSetCmd) listChanges() []accountChange {
 		{"the quota", c.Quota != nil || c.QuotaMessages != nil, c.setQuota},
 		{"the time zone", c.TimeZone != "", c.setTimeZone},
 		{"the mask", c.Mask != nil, c.setMask},
-		{"the rules for Trash and Junk", c.ExpireTrash != nil || c.ExpireJunk != nil || c.JunkInInbox != nil, c.setFolders},
+		{"the rules for Trash and Junk", c.ExpireTrash != nil || c.ExpireJunk != nil || c.JunkInInbox != nil || c.Training != nil, c.setFolders},
 		{"the undelete time", c.Undelete != nil, c.setUndeleteTime},
 	}
 	return slices.DeleteFunc(all, func(change accountChange) bool { return !change.isGiven })
@@ -117,12 +118,16 @@ func (c *accountSetCmd) setMask(e *env, a adminClient) (*adminpb.Account, error)
 }
 
 func (c *accountSetCmd) setFolders(e *env, a adminClient) (*adminpb.Account, error) {
-	return a.SetFolders(e.ctx, &adminpb.SetFoldersRequest{
+	r := &adminpb.SetFoldersRequest{
 		Address:     c.Address,
 		Trash:       c.ExpireTrash.encodeExpiry(),
 		Junk:        c.ExpireJunk.encodeExpiry(),
 		JunkInInbox: c.JunkInInbox,
-	})
+	}
+	if c.Training != nil {
+		r.TrainingOff = new(!*c.Training)
+	}
+	return a.SetFolders(e.ctx, r)
 }
 
 func (c *accountSetCmd) setUndeleteTime(e *env, a adminClient) (*adminpb.Account, error) {
@@ -170,6 +175,9 @@ func listFolderSettings(f *adminpb.Folders) (rows [][]string) {
 	}
 	if f.GetJunkInInbox() {
 		rows = append(rows, []string{"junk is delivered to", "INBOX"})
+	}
+	if f.GetTrainingOff() {
+		rows = append(rows, []string{"trains the spam filter", "no"})
 	}
 	return rows
 }

@@ -26,13 +26,19 @@ func (s *Server) addFolders(out *adminpb.Account, a *lookup.Account) error {
 		Trash:       encodeExpiry(folders.Trash),
 		Junk:        encodeExpiry(folders.Junk),
 		JunkInInbox: folders.JunkInInbox,
+		TrainingOff: folders.TrainingOff,
 	}
 	return nil
 }
 
 // SetFolders changes the settings for Trash and Junk that are given.
 func (s *Server) SetFolders(ctx context.Context, r *adminpb.SetFoldersRequest) (*adminpb.Account, error) {
-	change := provision.FoldersChange{Trash: decodeExpiry(r.Trash), Junk: decodeExpiry(r.Junk), JunkInInbox: r.JunkInInbox}
+	change := provision.FoldersChange{
+		Trash:       decodeExpiry(r.Trash),
+		Junk:        decodeExpiry(r.Junk),
+		JunkInInbox: r.JunkInInbox,
+		TrainingOff: r.TrainingOff,
+	}
 	err := s.c.Provision.Directory.WithAccount(ctx, r.Address, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.c.Provision.Mailboxes.SetFolders(ctx, id, change)
 	})

@@ -125,6 +125,7 @@ func (s *Exporter) exportFacts(_ context.Context, a *lookup.Account, limit Limit
 			"expire_trash_seconds": folders.Trash.After / time.Second,
 			"expire_junk_seconds":  folders.Junk.After / time.Second,
 			"junk_in_inbox":        folders.JunkInInbox,
+			"training_off":         folders.TrainingOff,
 		},
 		"sending": sent,
 	}

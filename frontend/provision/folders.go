@@ -23,6 +23,8 @@ type Folders struct {
 	Trash, Junk FolderExpiry
 	// JunkInInbox means that junk is delivered to INBOX.
 	JunkInInbox bool
+	// TrainingOff means that the junk filter learns nothing from the account's mail.
+	TrainingOff bool
 }
 
 // FolderExpiry holds the time after which a message is expunged from a folder. 0 means never.
@@ -36,6 +38,7 @@ type FolderExpiry struct {
 type FoldersChange struct {
 	Trash, Junk *ExpiryChoice
 	JunkInInbox *bool
+	TrainingOff *bool
 }
 
 // ExpiryChoice is the plan's time, or else After.
@@ -54,6 +57,10 @@ func (s *Mailboxes) DescribeFolders(a *lookup.Account) (Folders, error) {
 	if err != nil {
 		return Folders{}, err
 	}
+	training, err := a.ReadTraining()
+	if err != nil {
+		return Folders{}, err
+	}
 	describeExpiry := func(own lookup.Expiry, inPlan time.Duration) FolderExpiry {
 		if own.After == nil {
 			return FolderExpiry{After: inPlan, InPlan: inPlan}
@@ -64,6 +71,7 @@ func (s *Mailboxes) DescribeFolders(a *lookup.Account) (Folders, error) {
 		Trash:       describeExpiry(settings.Trash, allowed.ExpireTrash),
 		Junk:        describeExpiry(settings.Junk, allowed.ExpireJunk),
 		JunkInInbox: settings.JunkInInbox,
+		TrainingOff: training.Off,
 	}, nil
 }
 
@@ -95,7 +103,7 @@ func (s *Mailboxes) changeFolders(
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return commit.ChangeAccountRecord(ctx, s.Commit, id, lookup.RecordFolders, func(f *lookup.FolderSettings) error {
+	err := commit.ChangeAccountRecord(ctx, s.Commit, id, lookup.RecordFolders, func(f *lookup.FolderSettings) error {
 		if ch.JunkInInbox != nil {
 			f.JunkInInbox = *ch.JunkInInbox
 		}
@@ -104,6 +112,13 @@ func (s *Mailboxes) changeFolders(
 			return err
 		}
 		return s.applyExpiryChoice(f, junkFolder, ch.Junk, usersPlan)
+	})
+	if err != nil || ch.TrainingOff == nil {
+		return err
+	}
+	return commit.ChangeAccountRecord(ctx, s.Commit, id, lookup.RecordTraining, func(t *lookup.Training) error {
+		t.Off = *ch.TrainingOff
+		return nil
 	})
 }
 

@@ -7339,6 +7339,7 @@ type Folders struct {
 	Trash         *Expiry                `protobuf:"bytes,1,opt,name=trash,proto3" json:"trash,omitempty"`
 	Junk          *Expiry                `protobuf:"bytes,2,opt,name=junk,proto3" json:"junk,omitempty"`
 	JunkInInbox   bool                   `protobuf:"varint,3,opt,name=junk_in_inbox,json=junkInInbox,proto3" json:"junk_in_inbox,omitempty"`
+	TrainingOff   bool                   `protobuf:"varint,4,opt,name=training_off,json=trainingOff,proto3" json:"training_off,omitempty"` // the junk filter learns nothing from the account's mail
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7394,6 +7395,13 @@ func (x *Folders) GetJunkInInbox() bool {
 	return false
 }
 
+func (x *Folders) GetTrainingOff() bool {
+	if x != nil {
+		return x.TrainingOff
+	}
+	return false
+}
+
 // SetFoldersRequest changes the fields of Folders that are present.
 type SetFoldersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7401,6 +7409,7 @@ type SetFoldersRequest struct {
 	Trash         *Expiry                `protobuf:"bytes,2,opt,name=trash,proto3" json:"trash,omitempty"`
 	Junk          *Expiry                `protobuf:"bytes,3,opt,name=junk,proto3" json:"junk,omitempty"`
 	JunkInInbox   *bool                  `protobuf:"varint,4,opt,name=junk_in_inbox,json=junkInInbox,proto3,oneof" json:"junk_in_inbox,omitempty"`
+	TrainingOff   *bool                  `protobuf:"varint,5,opt,name=training_off,json=trainingOff,proto3,oneof" json:"training_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7459,6 +7468,13 @@ func (x *SetFoldersRequest) GetJunk() *Expiry {
 func (x *SetFoldersRequest) GetJunkInInbox() bool {
 	if x != nil && x.JunkInInbox != nil {
 		return *x.JunkInInbox
+	}
+	return false
+}
+
+func (x *SetFoldersRequest) GetTrainingOff() bool {
+	if x != nil && x.TrainingOff != nil {
+		return *x.TrainingOff
 	}
 	return false
 }
@@ -16503,17 +16519,20 @@ const file_admin_proto_rawDesc = "" +
 	"\x0f_prepaid_months\"?\n" +
 	"\x06Expiry\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\rR\aseconds\x12\x1b\n" +
-	"\tfrom_plan\x18\x02 \x01(\bR\bfromPlan\"\x8b\x01\n" +
+	"\tfrom_plan\x18\x02 \x01(\bR\bfromPlan\"\xae\x01\n" +
 	"\aFolders\x12.\n" +
 	"\x05trash\x18\x01 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x05trash\x12,\n" +
 	"\x04junk\x18\x02 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x04junk\x12\"\n" +
-	"\rjunk_in_inbox\x18\x03 \x01(\bR\vjunkInInbox\"\xc6\x01\n" +
+	"\rjunk_in_inbox\x18\x03 \x01(\bR\vjunkInInbox\x12!\n" +
+	"\ftraining_off\x18\x04 \x01(\bR\vtrainingOff\"\xff\x01\n" +
 	"\x11SetFoldersRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12.\n" +
 	"\x05trash\x18\x02 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x05trash\x12,\n" +
 	"\x04junk\x18\x03 \x01(\v2\x18.altmail.admin.v1.ExpiryR\x04junk\x12'\n" +
-	"\rjunk_in_inbox\x18\x04 \x01(\bH\x00R\vjunkInInbox\x88\x01\x01B\x10\n" +
-	"\x0e_junk_in_inbox\"\x12\n" +
+	"\rjunk_in_inbox\x18\x04 \x01(\bH\x00R\vjunkInInbox\x88\x01\x01\x12&\n" +
+	"\ftraining_off\x18\x05 \x01(\bH\x01R\vtrainingOff\x88\x01\x01B\x10\n" +
+	"\x0e_junk_in_inboxB\x0f\n" +
+	"\r_training_off\"\x12\n" +
 	"\x10ListPlansRequest\"A\n" +
 	"\x11ListPlansResponse\x12,\n" +
 	"\x05plans\x18\x01 \x03(\v2\x16.altmail.admin.v1.PlanR\x05plans\"'\n" +

@@ -61,8 +61,9 @@ func loadFolders(q *request) (any, error) {
 	return struct {
 		Trash, Junk []expiryOption
 		JunkInInbox bool
+		TrainingOff bool
 		Undelete    time.Duration
-	}{listExpiryOptions(folders.Trash), listExpiryOptions(folders.Junk), folders.JunkInInbox, undelete}, nil
+	}{listExpiryOptions(folders.Trash), listExpiryOptions(folders.Junk), folders.JunkInInbox, folders.TrainingOff, undelete}, nil
 }
 
 // parseExpiry returns the choice that a value of the form stands for.
@@ -86,6 +87,11 @@ func saveFolders(q *request) error {
 	if err != nil {
 		return err
 	}
-	change := provision.FoldersChange{Trash: trash, Junk: junk, JunkInInbox: new(q.readField("inbox") != "")}
+	change := provision.FoldersChange{
+		Trash:       trash,
+		Junk:        junk,
+		JunkInInbox: new(q.readField("inbox") != ""),
+		TrainingOff: new(q.readField("no-training") != ""),
+	}
 	return q.Provision.Mailboxes.SetOwnFolders(q.ctx, q.User.Account.ID(), change)
 }

@@ -27,3 +27,18 @@ func TestFolders(t *testing.T) {
 	s.check(s.rules.Mailboxes.SetFolders(t.Context(), s.open(anna).ID(), odd))
 	b.get("folders").want(200, `value="259200" selected>after 3 days`)
 }
+
+func TestOptOutOfTraining(t *testing.T) {
+	s := newSite(t)
+	b := s.logIn(anna)
+	b.post("folders", "trash", "plan", "junk", "plan", "no-training", "on", "password", password).
+		want(200, `name="no-training" checked`)
+	s.check(s.rules.Mailboxes.SetFolders(t.Context(), s.open(anna).ID(), provision.FoldersChange{JunkInInbox: new(true)}))
+	if must(s.open(anna).MayTrainFilter()) {
+		t.Error("the account teaches after its user has opted out")
+	}
+	b.post("folders", "trash", "plan", "junk", "plan", "password", password).want(200, `name="no-training">`)
+	if !must(s.open(anna).MayTrainFilter()) {
+		t.Error("the account does not teach after its user has opted in")
+	}
+}
