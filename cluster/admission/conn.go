@@ -15,12 +15,13 @@ import (
 // for a nil Conn, which stands for a connection without a Gate.
 type Conn struct {
 	net.Conn
-	gate    *Gate
-	service *Service
-	ip      netip.Addr
-	isPeer  bool
-	ctx     context.Context
-	cancel  context.CancelFunc
+	gate     *Gate
+	service  *Service
+	ip       netip.Addr
+	isPeer   bool
+	isShared bool // it comes from this host or a trusted server, which speak for many clients
+	ctx      context.Context
+	cancel   context.CancelFunc
 
 	isStranger atomic.Bool  // changed only under Gate.mu
 	inTransfer atomic.Bool  // see SetTransfer
@@ -153,7 +154,7 @@ func (c *Conn) setPlaces(places int) {
 // addWork charges CPU time to the connection's networks, or returns it if cost is negative. It
 // returns how long the connection has to wait. Gate.mu is held.
 func (c *Conn) addWork(cost time.Duration) (pause time.Duration) {
-	if !c.isStranger.Load() || c.isPeer || isThisHost(c.ip) {
+	if !c.isStranger.Load() || c.isPeer || c.isShared {
 		return 0
 	}
 	now := time.Now()

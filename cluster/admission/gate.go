@@ -46,8 +46,8 @@ type Limits struct {
 	Connections int
 	// Strangers bounds the places of all strangers. An IPv4 /24 or an IPv6 /48 gets a quarter.
 	Strangers int
-	// PerAddress bounds the places of an IPv4 address or an IPv6 /64. Clients on this host have
-	// only the limits above.
+	// PerAddress bounds the places of an IPv4 address or an IPv6 /64. Clients on this host and
+	// trusted servers have only the limits above.
 	PerAddress int
 }
 
@@ -62,7 +62,10 @@ type Config struct {
 	// IsPeer, if set, reports whether an address is that of another node. Its connections have only
 	// Limits.PerAddress, so no other stranger can displace them.
 	IsPeer func(netip.Addr) bool
-	Log    *slog.Logger
+	// IsTrustedServer, if set, reports whether an address is that of a server that logs in for its
+	// visitors. Like this host, it has only the limits for all strangers.
+	IsTrustedServer func(netip.Addr) bool
+	Log             *slog.Logger
 }
 
 // Gate admits the connections of any number of listeners. It is safe for concurrent use.
@@ -182,7 +185,7 @@ func (g *Gate) makeRoom(c *Conn, limits Limits) (victims []victim) {
 	}
 	for _, bound := range bounds {
 		n := c.networks[bound.level]
-		isExempt := bound.level != everybody && isThisHost(c.ip) && !c.isPeer
+		isExempt := bound.level != everybody && c.isShared && !c.isPeer
 		if n == nil || isExempt {
 			continue
 		}

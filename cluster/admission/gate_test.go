@@ -49,7 +49,8 @@ func runPort(t *testing.T, limits Limits, test func(*testing.T, *port)) {
 		p := &port{t: t, limits: limits, arrivals: make(chan arrival), admitted: make(chan *Conn, 1)}
 		p.gate = New(Config{
 			Limits: func() Limits { return p.limits }, Log: slog.New(slog.NewTextHandler(&p.log, nil)),
-			IsPeer: func(a netip.Addr) bool { return a.String() == peer },
+			IsPeer:          func(a netip.Addr) bool { return a.String() == peer },
+			IsTrustedServer: netip.MustParsePrefix("198.18.80.1/32").Contains,
 		})
 		go p.serve()
 		defer close(p.arrivals)
@@ -147,6 +148,7 @@ func TestStrangersAreCountedByNetwork(t *testing.T) {
 		{"2001:db8:0:%x::1", 500, 100, LimitNetwork},
 		{"2001:db8:%x::1", 500, 400, LimitStrangers},
 		{"127.0.0.%d", 1, 400, LimitStrangers},
+		{"198.18.80.%d", 1, 400, LimitStrangers}, // a trusted server
 	} {
 		runPort(t, usual, func(t *testing.T, p *port) {
 			customer := p.connect("198.51.100.1")

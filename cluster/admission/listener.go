@@ -69,6 +69,8 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) wrapConn(raw net.Conn) *Conn {
 	c := &Conn{Conn: raw, gate: l.gate, service: &l.service, ip: FindIP(raw.RemoteAddr())}
 	c.isPeer = l.gate.cfg.IsPeer != nil && l.gate.cfg.IsPeer(c.ip)
+	isTrusted := l.gate.cfg.IsTrustedServer != nil && l.gate.cfg.IsTrustedServer(c.ip)
+	c.isShared = isTrusted || isThisHost(c.ip)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }

@@ -34,7 +34,7 @@ If both the password and the code are lost, the mail is lost.
 Sieve scripts are not locked, because they run while the user is away.
 Earlier backups hold the mail unlocked until they are pruned.
 Mail to the outside stays readable with the cluster's keys while it is queued, and its addresses and replies for 14 days.
-Set clients that use Cyrus SASL (such as mbsync) to PLAIN: they refuse this account's SCRAM iteration count.
+With login.offer_scram, set clients that use Cyrus SASL (such as mbsync) to PLAIN: they refuse this account's SCRAM iteration count.
 `, c.Address, r.Messages)
 	if c.JSON {
 		return printJSON(e.stdout, r)

@@ -116,3 +116,40 @@ func TestMailLogins(t *testing.T) {
 	o.ok("account", "app-password", "require", user, "--off", "--config", n.Config)
 	o.wantLogins(n, user, spellings[1], true)
 }
+
+// TestLoginSettings changes the settings of [login] at a running node.
+func TestLoginSettings(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.must(d.Start(1))
+	n, account := d.Info.Nodes[0], d.Info.Account
+	wantSCRAM := func(want bool) {
+		for _, offer := range []string{
+			o.talk(n.IMAPS, "a CAPABILITY\r\nb LOGOUT\r\n"),
+			o.talk(n.POP3S, "CAPA\r\nQUIT\r\n"),
+			o.talk(n.Submissions, "EHLO client.example\r\nQUIT\r\n"),
+			o.wantManageSieveLogin(n, account.Address, account.Password, true),
+		} {
+			if strings.Contains(offer, "SCRAM") != want || !strings.Contains(offer, "PLAIN") {
+				t.Errorf("want SCRAM %t:\n%s", want, offer)
+			}
+		}
+	}
+	wantSCRAM(false)
+	o.ok("config", "set", "login.offer_scram", "true", "--config", n.Config)
+	wantSCRAM(true)
+
+	// Each protocol gets enough guesses to lock out an address that is not trusted.
+	o.ok("config", "set", "login.trusted_servers", "127.0.0.1", "--config", n.Config)
+	for i := range 31 {
+		user := fmt.Sprintf("guess%d@altmail.example", i)
+		for _, name := range []string{"IMAP PLAIN", "SMTP PLAIN", "POP3 PLAIN"} {
+			guess := listLoginDialogues(n, user, name)[name]
+			o.talk(guess.endpoint, guess.commands)
+		}
+	}
+	short, _, _ := strings.Cut(account.Address, "@") // this name has not logged in yet
+	o.wantLogins(n, short, account.Password, true)
+}

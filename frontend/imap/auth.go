@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/base64"
 	"errors"
+	"net/netip"
+	"strings"
 	"time"
 
 	goimap "github.com/emersion/go-imap/v2"
@@ -35,16 +37,30 @@ func cmdLogout(c *call) error {
 	return errLogout
 }
 
-// cmdID implements RFC 2971. The client's values are neither stored nor used (section
-// 2).
+// cmdID implements RFC 2971. Of the client's values, only a visitor's address is used.
 func cmdID(c *call) error {
-	c.args.ID()
+	pairs := c.args.ID()
 	if err := c.args.End(); err != nil {
 		return err
+	}
+	// Text from before STARTTLS may not come from the TLS peer.
+	if visitor, ok := findVisitor(pairs); ok && c.s.mayLogin() {
+		c.s.link.Visitor = visitor
 	}
 	c.s.identified = true
 	c.s.w.Untagged(`ID ("name" "altmail" "support-url" "https://altmail.se/")`).CRLF()
 	return nil
+}
+
+// findVisitor returns the address in the field of ID by which webmail names its visitor to Dovecot.
+func findVisitor(pairs []string) (netip.Addr, bool) {
+	for i := 0; i < len(pairs); i += 2 {
+		if strings.EqualFold(pairs[i], "x-originating-ip") {
+			visitor, err := netip.ParseAddr(pairs[i+1])
+			return visitor.WithZone(""), err == nil
+		}
+	}
+	return netip.Addr{}, false
 }
 
 // cmdStartTLS implements RFC 9051 section 6.2.1.

@@ -3,6 +3,7 @@ package imap
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -100,5 +101,37 @@ msg="login refused" remote=192.0.2.1 protocol=imap reason=unavailable user=alice
 msg=login remote=192.0.2.1 protocol=imap user=alice
 ` {
 		t.Error(got)
+	}
+}
+
+// ID names the visitor of the next login, but only for a trusted server.
+func TestVisitorInID(t *testing.T) {
+	var out strings.Builder
+	log := maillog.New(&out, maillog.Off, nil)
+	var servers auth.TrustedServers
+	servers.SetNetworks([]netip.Prefix{netip.MustParsePrefix("192.0.2.80/32")})
+	k := newKit(t, nil)
+	behind(k, func(c *Config) {
+		c.Logins.Servers = &servers
+		c.Logins.MailLog = log
+	}, false)
+	for notes, from := range []string{"192.0.2.80", "192.0.2.1"} {
+		c := k.through(from)
+		c.line()
+		for _, fields := range []string{`("name" "x-originating-ip" "X-Originating-IP" "2001:db8::7")`, `("x-originating-ip" "a b")`} {
+			c.ok("ID " + fields)
+			c.ok("LOGIN alice@example.org secret")
+			c.ok(`ID ("x-originating-ip" "198.51.100.9")`)
+			c.ok("UNAUTHENTICATE")
+		}
+		if got := servers.ListNotes(); len(got) != notes {
+			t.Errorf("after %s, the notes are %v", from, got)
+		}
+	}
+	log.Flush()
+	got := regexp.MustCompile(`remote=\S+( visitor=\S+)?`).FindAllString(out.String(), -1)
+	want := []string{"remote=192.0.2.80 visitor=2001:db8::7", "remote=192.0.2.80 visitor=unknown", "remote=192.0.2.1", "remote=192.0.2.1"}
+	if !slices.Equal(got, want) {
+		t.Errorf("the log has %q, want %q", got, want)
 	}
 }

@@ -30,9 +30,10 @@ type Logins struct {
 	FakeSecret [32]byte
 	// Confirm, if set, rechecks a login once Kick can find its connection.
 	Confirm  func(ctx context.Context, id sasl.Identity, at lookup.Instant) error
-	Throttle Throttle          // nil for none
-	MailLog  *maillog.Log      // nil for none
-	Counts   *auth.LoginCounts // nil for none
+	Throttle Throttle             // nil for none
+	Servers  *auth.TrustedServers // nil for none
+	MailLog  *maillog.Log         // nil for none
+	Counts   *auth.LoginCounts    // nil for none
 	// Certificate, if set, returns the certificate served for a name, for channel binding
 	// before TLS 1.3.
 	Certificate func(serverName string) *x509.Certificate
@@ -115,8 +116,16 @@ func (l *Logins) recordResult(c *Conn, d Dialogue, err error) {
 		c.counters.BadLogins.Add(1)
 	}
 	id, _ := d.Exchange.Identity()
-	l.Counts.Add(c.protocol, c.Raw.RemoteAddr(), id, err)
-	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange.User(), id, err)
+	remote := l.findRemote(c)
+	l.Counts.Add(c.protocol, remote, id, err)
+	auth.LogLogin(l.MailLog, c.protocol, remote, d.Exchange.User(), id, err)
+	if err == nil && c.Visitor.IsValid() {
+		l.Servers.RecordVisit(c.Raw.RemoteAddr())
+	}
+}
+
+func (l *Logins) findRemote(c *Conn) net.Addr {
+	return l.Servers.FindRemote(c.Raw.RemoteAddr(), c.Visitor)
 }
 
 // stepExchange passes a client message to the exchange, through the throttle if the message
@@ -142,7 +151,7 @@ func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge 
 		case <-ctx.Done():
 		}
 	}()
-	err = l.Throttle.Try(ctx, c.Raw.RemoteAddr(), claim, check)
+	err = l.Throttle.Try(ctx, l.findRemote(c), claim, check)
 	return challenge, done, err
 }
 

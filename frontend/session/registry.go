@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -276,6 +277,9 @@ type Conn struct {
 	Context context.Context
 	// TLS and Idle are set by the protocol, for Sessions.
 	TLS, Idle atomic.Bool
+	// Visitor is the address for which the client says that it logs in, if any. Logins believes
+	// only a trusted server. Only the protocol's goroutine may use it.
+	Visitor netip.Addr
 
 	admitted *admission.Conn
 	r        *Registry
@@ -333,6 +337,7 @@ func (c *Conn) StartTLS(cfg *tls.Config) (*tls.Conn, error) {
 // Logout counts the connection as one without a login again.
 func (c *Conn) Logout() {
 	c.Part()
+	c.Visitor = netip.Addr{}
 	c.admitted.RecordLogout()
 }
 

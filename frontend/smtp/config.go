@@ -121,6 +121,8 @@ type Config struct {
 	Throttle Throttle
 	// Logins counts the results of AUTH. It may be nil.
 	Logins *auth.LoginCounts
+	// Servers, if set, has the servers that log in for their visitors.
+	Servers *auth.TrustedServers
 	// InsecureAuth allows AUTH without TLS, for tests and loopback.
 	InsecureAuth bool
 

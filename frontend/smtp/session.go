@@ -3,6 +3,7 @@ package smtp
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -196,7 +197,8 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 // stepExchange passes a client message to the exchange, through the throttle if the
 // message tests a password.
 func (a *authentication) stepExchange(response []byte) (challenge []byte, done bool, err error) {
-	srv, remote := a.s.srv, a.s.link.remote
+	srv := a.s.srv
+	remote := srv.config().Servers.FindRemote(a.s.link.remote, netip.Addr{})
 	ctx, stop := a.s.link.admitted.WatchLogin(srv.ctx)
 	defer stop()
 	check := func(rank auth.Rank) (id sasl.Identity, err error) {

@@ -112,17 +112,18 @@ func open(t *testing.T, names []string) *house {
 		t.Fatal(err)
 	}
 	smarthost := outbound.StartMX(t, "127.0.0.1:0", nil, nil)
-	pop3 := map[string][]string{}
+	further := map[string][]string{}
 	c, err := lab.Launch{
 		Bin: bin, Dir: dir, Nodes: 3, Plain: true, CertFile: cert.CertFile, KeyFile: cert.KeyFile,
 		Settings: func(node string) string {
-			free, err := ports.Free(2)
+			free, err := ports.Free(3)
 			if err != nil {
 				t.Fatal(err)
 			}
-			pop3[node] = free
+			further[node] = free
 			return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = 'none'\nretry = ['1s']\n", smarthost.Addr) +
-				fmt.Sprintf("[pop3]\nlisten = [%q]\n[pop3s]\nlisten = [%q]\n", free[0], free[1])
+				fmt.Sprintf("[pop3]\nlisten = [%q]\n[pop3s]\nlisten = [%q]\n", free[0], free[1]) +
+				fmt.Sprintf("[managesieve]\nlisten = [%q]\n", free[2])
 		},
 	}.Start(ctx)
 	if err != nil {
@@ -139,7 +140,8 @@ func open(t *testing.T, names []string) *house {
 		}
 	})
 	for _, n := range c.Nodes {
-		n.POP3, n.POP3S = pop3[n.Name][0], pop3[n.Name][1]
+		n.POP3, n.POP3S = further[n.Name][0], further[n.Name][1]
+		n.ManageSieve = further[n.Name][2]
 	}
 	h := &house{Cluster: c, ca: ca.CertFile, smarthost: smarthost, accounts: map[string]lab.Account{}}
 	var raw [8]byte

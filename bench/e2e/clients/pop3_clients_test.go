@@ -109,6 +109,11 @@ func readWithOthers(s *seat, inbox []faults.Seen) {
 	s.again("python3", script(s, "pop3.py"), s.told(map[string]any{"port": port}))
 	s.same("poplib", s.files("out/*"), raws(inbox))
 
+	// mutt 2.2.12 uses only a mechanism that the server announces.
+	s.until(time.Minute, "the setting does not reach all nodes", func() bool {
+		_, err := s.h.Pipe(s.ctx, s.other(), "", "config", "set", "login.offer_scram", "true")
+		return err == nil
+	})
 	s.runMutt("set pop_authenticators=scram-sha-256 pop_auth_try_all=no",
 		fmt.Sprintf("<tag-pattern>~A<enter><tag-prefix><pipe-message>cat >$(mktemp -p %s)<enter>", s.mkdir("mutt")))
 	s.same("mutt", s.files("mutt/*"), unix(inbox))

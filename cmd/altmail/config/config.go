@@ -53,6 +53,7 @@ type Config struct {
 	Admin       Admin   `toml:"admin" scope:"node" comment:"The operator's socket, health checks and metrics."`
 	Proxy       Proxy   `toml:"proxy" scope:"node" comment:"Load balancers in front of the mail ports that pass on the client's address (PROXY protocol, version 1 or 2)."`
 	Limits      Limits  `toml:"limits" comment:"Limits for clients and messages."`
+	Login       Login   `toml:"login" comment:"Logins of mail clients."`
 	Store       Store   `toml:"store" comment:"Storage."`
 
 	Inbound Inbound `toml:"inbound" comment:"Checks on port 25, and limits for each client (an IPv4 address or an IPv6 /48), counted per node."`
@@ -162,7 +163,7 @@ func parsePrefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
 // Limits bound what clients can use.
 type Limits struct {
 	MessageSize        Size `toml:"message_size" comment:"Largest message accepted."`
-	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A node takes five times as many, but at least 4000, and a /24 or /48 gets a quarter of that. This host has no limit of its own."`
+	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A node takes five times as many, but at least 4000, and a /24 or /48 gets a quarter of that. This host and login.trusted_servers have no limit of their own."`
 	SessionsPerAccount int  `toml:"sessions_per_account" comment:"Connections of one account to a node: for IMAP, POP3 and ManageSieve together, and for each submission port."`
 	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account set --mask sets it per account. 0 means no limit."`
 	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Memory for the messages that are being received at one time."`
@@ -324,6 +325,7 @@ func (c *Config) Check() error {
 		c.Proxy.check,
 		c.Admin.check,
 		c.Limits.check,
+		c.Login.check,
 		c.checkOverrides,
 		c.Limits.checkSharingDomains,
 		c.checkAddresses,

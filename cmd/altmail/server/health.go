@@ -64,6 +64,7 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.locator.ListWarnings(),
 		n.throttle.ListWarnings(),
 		n.throttle.Crowd.ListNotes(),
+		n.trusted.ListNotes(),
 		n.offload.ListNodeWarnings(),
 		boundary.ListWarnings(),
 		n.listClassifierConditions(),

@@ -33,6 +33,7 @@ type logins struct {
 	sharer      *auth.Sharer
 	sasl        *sasl.Options
 	throttle    *auth.Throttle
+	trusted     auth.TrustedServers
 	loginCounts auth.LoginCounts
 	mailLog     *maillog.Log
 	// indexKey is the cluster's key for pseudonyms and other keyed hashes.
@@ -68,15 +69,26 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 		return err
 	}
 	n.auth.ExpectsLeader = n.hearsMajority
+	n.auth.WantsScram = func() bool { return n.currentConfig().Login.OfferSCRAM }
 	n.sharer = n.auth.NewSharer(n.port, n.listOtherNodes, isPeerAbsent)
 	fakeSecret := sha256.Sum256(append([]byte("altmail unknown logins"), n.indexKey...))
 	n.sasl = &sasl.Options{Auth: n.auth, FakeSecret: fakeSecret}
 	n.throttle = auth.NewSharedThrottle(n.indexKey, n.port, n.listOtherNodes)
+	n.throttle.LoginAddress = n.lookup.LoginAddress
+	n.settings.Follow(func(cfg *config.Config) error {
+		networks, err := cfg.Login.TrustedPrefixes()
+		if err != nil {
+			return err
+		}
+		n.trusted.SetNetworks(networks)
+		return nil
+	})
 	n.gate = admission.New(admission.Config{
-		Ports:  "the mail and web ports",
-		Log:    n.log,
-		Limits: n.readConnectionLimits,
-		Advice: "block it in the firewall, or raise limits.connections_per_ip if these are customers (altmail config set)",
+		Ports:           "the mail and web ports",
+		Log:             n.log,
+		Limits:          n.readConnectionLimits,
+		IsTrustedServer: n.trusted.Contains,
+		Advice:          "block it in the firewall, or raise limits.connections_per_ip if these are customers (altmail config set)",
 	})
 	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.currentConfig().Log.Addresses), n.indexKey)
 	n.settings.Follow(func(cfg *config.Config) error {
@@ -105,6 +117,7 @@ func (n *Node) createSessions() error {
 		FakeSecret:  n.sasl.FakeSecret,
 		Confirm:     n.auth.Confirm,
 		Throttle:    n.throttle,
+		Servers:     &n.trusted,
 		MailLog:     n.mailLog,
 		Counts:      &n.loginCounts,
 		Certificate: n.cert.FindLeaf,
@@ -220,6 +233,7 @@ func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outb
 		fixed.Auth = n.sasl
 		fixed.StillValid = n.auth.StillValid
 		fixed.Throttle = n.throttle
+		fixed.Servers = &n.trusted
 		fixed.Logins = &n.loginCounts
 	case smtp.LMTP:
 		fixed.TLS = nil

@@ -21,6 +21,8 @@ type Authenticator struct {
 	// ExpectsLeader, if set, reports whether an election can succeed. A login then waits longer for a
 	// majority. Set it before the first login.
 	ExpectsLeader func() bool
+	// WantsScram, if set, reports whether the operator wants SCRAM announced. Set it before the first login.
+	WantsScram func() bool
 
 	lookup *lookup.Reader
 	// verified has the correct passwords that all nodes may know. cache has the others, such as
@@ -296,8 +298,12 @@ func (a *Authenticator) allowsScram(l *lookup.Login) (bool, error) {
 	return a.acceptsIdentity(l, loginIdentity(l))
 }
 
-// OffersScram reports whether no account that may log in has an imported hash.
+// OffersScram reports whether the operator wants SCRAM announced, and no account that may log in has
+// an imported hash.
 func (a *Authenticator) OffersScram() bool {
+	if a.WantsScram == nil || !a.WantsScram() {
+		return false
+	}
 	imported, err := a.lookup.HasImportedHashes()
 	if err != nil {
 		a.log.Debug("could not look for imported password hashes, so SCRAM is not offered", "err", err)

@@ -20,6 +20,8 @@ const (
 	// spareFailures is what each source may still use in a shared network that is
 	// over its limit.
 	spareFailures = 2
+	// A source from which severalUsers have logged in may be a webmail server.
+	severalUsers = 3
 )
 
 // network is a prefix length by which failures are counted too.
@@ -36,6 +38,9 @@ var (
 func networksOf(source netip.Addr) []network {
 	if source.Is4() {
 		return networks4
+	}
+	if isVirtual(source) {
+		return []network{serverNetwork}
 	}
 	return networks6
 }
@@ -69,6 +74,12 @@ func (w window) count(now seconds) int {
 	return w.failures
 }
 
+// userSample has up to severalUsers of the names that have logged in from a source.
+type userSample struct {
+	names []uint64
+	until seconds
+}
+
 // history holds the results of recent logins. It is not safe for concurrent use.
 type history struct {
 	sources  map[netip.Addr][]failure // oldest first
@@ -76,6 +87,7 @@ type history struct {
 	// known has the clients that have shown the account's password, and until when that counts.
 	// knownApps has those that have shown an app password.
 	known, knownApps map[client]seconds
+	users            map[netip.Addr]userSample
 }
 
 func newHistory() history {
@@ -84,6 +96,7 @@ func newHistory() history {
 		networks:  map[netip.Prefix]window{},
 		known:     map[client]seconds{},
 		knownApps: map[client]seconds{},
+		users:     map[netip.Addr]userSample{},
 	}
 }
 
@@ -155,6 +168,25 @@ func (h *history) hitsCustomers(c client, now seconds) bool {
 	})
 }
 
+// recordUser adds a client that has logged in to the sample of its source.
+func (h *history) recordUser(c client, now seconds) {
+	sample := h.users[c.source]
+	if now >= sample.until {
+		sample = userSample{until: now + knownFor}
+	}
+	if len(sample.names) == severalUsers || slices.Contains(sample.names, c.user) {
+		return
+	}
+	sample.names = append(sample.names, c.user)
+	putBounded(h.users, c.source, sample, func(s userSample) int { return len(s.names) })
+}
+
+// isShared reports whether severalUsers have logged in from a source.
+func (h *history) isShared(source netip.Addr, now seconds) bool {
+	sample := h.users[source]
+	return now < sample.until && len(sample.names) == severalUsers
+}
+
 // hasFailure reports whether a client has failed with this password already.
 func (h *history) hasFailure(c client, password uint32, now seconds) bool {
 	isSame := func(f failure) bool { return f.user == c.user && f.password == password }
@@ -188,7 +220,8 @@ func (h *history) recordFailure(c client, password uint32, now seconds) bool {
 // recordSuccess marks a client as known and forgets its own failures, but not those of
 // its source against other users. It reports whether anything changed.
 func (h *history) recordSuccess(c client, now seconds) (changed bool) {
-	if list, ok := h.sources[c.source]; ok {
+	// A guesser shares a virtual source with the user, whose calendar may log in every minute.
+	if list, ok := h.sources[c.source]; ok && !isVirtual(c.source) {
 		list = unexpiredFailures(list, now)
 		rest := slices.DeleteFunc(list, func(f failure) bool { return f.user == c.user })
 		changed = len(rest) < len(list)

@@ -34,14 +34,29 @@ var reasons = []struct {
 // LogLogin writes the mail log line for an attempt that ended with err, which is
 // nil for a successful login. The user name, which the client chose, comes last.
 func LogLogin(l *maillog.Log, protocol string, remote net.Addr, name string, id sasl.Identity, err error) {
+	peer, _ := splitRemote(remote)
+	visitor := describeVisitor(remote)
 	by := slog.String("protocol", protocol)
 	user := l.Address("user", name)
 	if err == nil {
-		l.Line("login", maillog.Remote(remote), by, l.Account(id.Account), user)
+		l.Line("login", maillog.Remote(peer), visitor, by, l.Account(id.Account), user)
 		return
 	}
 	reason := nameResult(err)
-	l.Refusal("login refused", reason, remote, by, slog.String("reason", reason), user)
+	l.Refusal("login refused", reason, peer, visitor, by, slog.String("reason", reason), user)
+}
+
+// describeVisitor returns the field for a login through a trusted server, or else the empty one. It
+// stands between remote and protocol, so that the filter of deploy/fail2ban never bans that server.
+func describeVisitor(remote net.Addr) slog.Attr {
+	v, ok := remote.(visit)
+	if !ok {
+		return slog.Attr{}
+	}
+	if !v.visitor.IsValid() {
+		return slog.String("visitor", "unknown")
+	}
+	return slog.String("visitor", v.visitor.String())
 }
 
 func nameResult(err error) string {
@@ -78,7 +93,8 @@ func (c *LoginCounts) Add(protocol string, remote net.Addr, id sasl.Identity, er
 		return
 	}
 	if err == nil && c.Record != nil {
-		c.Record(protocol, remote, id)
+		_, from := splitRemote(remote)
+		c.Record(protocol, from, id)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

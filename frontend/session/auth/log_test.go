@@ -12,7 +12,7 @@ import (
 )
 
 // The fail2ban filter matches wrong passwords only, and a user name cannot make it
-// ban another address.
+// ban another address. It never bans a trusted server.
 func TestFail2banFilter(t *testing.T) {
 	conf, err := os.ReadFile("../../../deploy/fail2ban/filter.conf")
 	if err != nil {
@@ -32,6 +32,9 @@ func TestFail2banFilter(t *testing.T) {
 		LogLogin(log, "submission", addr("2001:db8::1"), x.User(), sasl.Identity{}, sasl.ErrCredentials)
 		for _, err := range []error{nil, errRepeated, ErrThrottled, ErrBusy, cluster.ErrUnavailable} {
 			LogLogin(log, "imap", addr("192.0.2.9"), x.User(), sasl.Identity{}, err)
+		}
+		for _, visitor := range []string{"", "198.51.100.7"} {
+			LogLogin(log, "imap", findVisit(webmail, visitor), x.User(), sasl.Identity{}, sasl.ErrCredentials)
 		}
 		log.Flush()
 		var banned []string

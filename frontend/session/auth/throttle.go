@@ -41,16 +41,22 @@ const (
 	// repeatPause is the pause before a refusal, and between the checks of wrong passwords that
 	// one IPv4 /24 or IPv6 /48 repeats.
 	repeatPause = 500 * time.Millisecond
+	// serverPause is added to each turn of a trusted server while it is over its limit. So its unnamed
+	// visitors get at most maxAttempts guesses in that time.
+	serverPause = 2 * time.Second
 	// warnFor is how long cluster status shows a refusal.
 	warnFor seconds = 120
 )
 
-// Throttle slows down password guessing. It counts failures by source (see Origin)
+// Throttle slows down password guessing. It counts failures by source (see findSource)
 // and by network, never by account alone, so a stranger cannot lock an account.
 // docs/design/receiving.md has the rules. It is safe for concurrent use.
 type Throttle struct {
 	// Crowd counts the attempts that the Throttle has admitted.
 	Crowd Crowd
+	// LoginAddress, if set, is lookup.Reader.LoginAddress. With it, other spellings of a name give no
+	// further guesses through a trusted server. Set it before the first login.
+	LoginAddress func(user string) (string, error)
 
 	key   [sha256.Size]byte
 	start time.Time
@@ -62,13 +68,13 @@ type Throttle struct {
 	history   history
 	timeouts  history // in the hashing queue of this node
 	sites     map[netip.Prefix]*site
-	warnOf    netip.Addr
+	warning   condition.Condition
 	warnUntil seconds
 }
 
 // site limits the concurrent attempts of a network.
 type site struct {
-	attempts *semaphore.Weighted // of an IPv4 address or an IPv6 /48
+	attempts *semaphore.Weighted // see findTurns
 	repeats  *semaphore.Weighted // see repeatPause
 	users    int                 // guarded by Throttle.mu; the last one removes the site
 }
@@ -120,10 +126,18 @@ type Check func(Rank) (sasl.Identity, error)
 // records the result and returns the error of check, ErrThrottled, or the error of
 // ctx. After a wrong password it returns once the other nodes have counted it.
 func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check Check) error {
-	source, ok := Origin(remote)
+	peer, _ := splitRemote(remote)
+	peerSource, ok := Origin(peer)
 	if !ok {
 		_, err := check(Known)
 		return err
+	}
+	source, err := t.findSource(remote, claim.User)
+	if err != nil {
+		return err
+	}
+	if t.isServerOverLimit(source) {
+		t.warnOfServer(peer)
 	}
 	e := event{client: client{source, t.keyedHash(0, []byte(strings.ToLower(claim.User)))}}
 	if claim.Password != nil {
@@ -136,7 +150,7 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 	}
 	rank, done, err := t.admitAttempt(ctx, e)
 	if errors.Is(err, ErrThrottled) {
-		t.recordRefusal(e.client)
+		t.recordRefusal(e.client, remote)
 		if err := waitOrCancel(ctx, repeatPause); err != nil {
 			return err
 		}
@@ -149,7 +163,7 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 		return err
 	}
 	defer done()
-	t.Crowd.beginLogin(source)
+	t.Crowd.beginLogin(peerSource) // webmail logs in for each click, which is no crowd
 	defer t.Crowd.endLogin()
 	return t.checkAndRecord(e, rank, check)
 }
@@ -184,7 +198,8 @@ func (t *Throttle) isKnownApp(c client, claim sasl.Claim) bool {
 	failures, _ := t.history.rankClient(c, t.now())
 	isKnown := t.now() < t.history.knownApps[c]
 	t.mu.Unlock()
-	if failures <= freeFailures || !isKnown {
+	mustWait := failures > freeFailures || t.isServerOverLimit(c.source)
+	if !mustWait || !isKnown {
 		return false
 	}
 	_, ok := passwd.ParseAppPassword(string(claim.Password))
@@ -246,11 +261,7 @@ func (t *Throttle) admitAttempt(ctx context.Context, e event) (rank Rank, done f
 	if err := t.delayAttempt(ctx, e); err != nil {
 		return 0, nil, err
 	}
-	network := netip.PrefixFrom(e.source, 32)
-	if e.source.Is6() {
-		network = admission.FindSite(e.source)
-	}
-	s, leave := t.enterSite(network)
+	s, leave := t.enterSite(t.findTurns(e.client))
 	part := t.attemptWeight()
 	if err := s.attempts.Acquire(ctx, part); err != nil {
 		leave()
@@ -265,7 +276,34 @@ func (t *Throttle) admitAttempt(ctx context.Context, e event) (rank Rank, done f
 		done()
 		return 0, nil, ErrThrottled
 	}
+	if rank&^mustQueue != Known && t.isServerOverLimit(e.source) {
+		t.delayed.Add(1)
+		if err := waitOrCancel(ctx, serverPause); err != nil {
+			done()
+			return 0, nil, fmt.Errorf("%w: %w", ErrBusy, err)
+		}
+	}
 	return rank, done, nil
+}
+
+// findTurns returns the network whose maxAttempts a client shares: an IPv4 address, an IPv6 /48 or a
+// trusted server. A name that is known at such a server and has no failures shares them with nobody.
+func (t *Throttle) findTurns(c client) netip.Prefix {
+	_, rank := t.rankClient(c)
+	if c.source.Is4() || (isVirtual(c.source) && rank&^mustQueue == Known) {
+		return netip.PrefixFrom(c.source, c.source.BitLen())
+	}
+	return findSite(c.source)
+}
+
+// isServerOverLimit reports whether a source is virtual, and its server has too many failures.
+func (t *Throttle) isServerOverLimit(source netip.Addr) bool {
+	if !isVirtual(source) {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.history.networks[findSite(source)].count(t.now()) >= serverNetwork.limit
 }
 
 // delayAttempt pauses for as long as the earlier failures demand, or returns ErrThrottled.
@@ -290,7 +328,7 @@ func (t *Throttle) delayAttempt(ctx context.Context, e event) error {
 		return nil
 	}
 	// A repeated password is no new failure, but it must be checked: it may have become right.
-	s, leave := t.enterSite(admission.FindSite(e.source))
+	s, leave := t.enterSite(findSite(e.source))
 	defer leave()
 	if s.repeats.Acquire(ctx, 1) != nil {
 		return ErrThrottled
@@ -304,14 +342,37 @@ func (t *Throttle) delayAttempt(ctx context.Context, e event) error {
 
 // recordRefusal counts a refused attempt. A single address that guesses is no news, so only a
 // refusal that may keep out customers becomes a warning.
-func (t *Throttle) recordRefusal(c client) {
+func (t *Throttle) recordRefusal(c client, remote net.Addr) {
 	t.refused.Add(1)
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	now := t.now()
-	if t.history.hitsCustomers(c, now) {
-		t.warnOf, t.warnUntil = c.source, now+warnFor
+	hitsCustomers := t.history.hitsCustomers(c, t.now())
+	isShared := t.history.isShared(c.source, t.now())
+	t.mu.Unlock()
+	peer, _ := splitRemote(remote)
+	_, isVisit := remote.(visit)
+	switch {
+	case isShared && !isVisit:
+		t.setWarning(loginsThrottled.New("", "several users log in from %s, which has reached its limit of failed logins, "+
+			"so further users are refused there for up to 15 minutes; "+trustAdvice, admission.FindIP(peer)))
+	case hitsCustomers && isVirtual(c.source):
+		t.warnOfServer(peer)
+	case hitsCustomers:
+		t.setWarning(loginsThrottled.New("", "a network or a customer's address (such as %s) has reached its limit of failed logins, "+
+			"and is refused for up to 15 minutes; look for reason=wrong-password in the log (journalctl -u altmail)", c.source))
 	}
+}
+
+func (t *Throttle) warnOfServer(server net.Addr) {
+	t.setWarning(loginsThrottled.New("", "somebody guesses passwords through the trusted server %s, so some of its users wait "+
+		"or are refused; make it name its visitors (docs/webmail.md), and look for visitor=unknown in the log "+
+		"(journalctl -u altmail)", admission.FindIP(server)))
+}
+
+func (t *Throttle) setWarning(warning condition.Condition) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.warning = warning
+	t.warnUntil = t.now() + warnFor
 }
 
 // ListWarnings returns the lines of cluster status about refused logins.
@@ -321,9 +382,7 @@ func (t *Throttle) ListWarnings() []condition.Condition {
 	if t.now() >= t.warnUntil {
 		return nil
 	}
-	return []condition.Condition{loginsThrottled.New("",
-		"a network or a customer's address (such as %s) has reached its limit of failed logins, "+
-			"and is refused for up to 15 minutes; look for reason=wrong-password in the log (journalctl -u altmail)", t.warnOf)}
+	return []condition.Condition{t.warning}
 }
 
 func (t *Throttle) now() seconds { return seconds(time.Since(t.start) / time.Second) }
@@ -352,6 +411,9 @@ func (t *Throttle) timedOut(source netip.Addr) {
 func (t *Throttle) recordLocally(e event) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if e.how != wrong {
+		t.history.recordUser(e.client, t.now())
+	}
 	switch e.how {
 	case right:
 		return t.history.recordSuccess(e.client, t.now())
@@ -372,22 +434,4 @@ func (t *Throttle) recordEverywhere(e event) bool {
 		}
 	}
 	return news
-}
-
-// Origin returns the source that an address counts as: an IPv4 address or an IPv6 /64.
-// It returns false if there is no IP address.
-func Origin(a net.Addr) (netip.Addr, bool) {
-	tcp, ok := a.(*net.TCPAddr)
-	if !ok {
-		return netip.Addr{}, false
-	}
-	ip := tcp.AddrPort().Addr().Unmap()
-	if ip.Is6() {
-		p, err := ip.Prefix(64)
-		if err != nil {
-			return netip.Addr{}, false
-		}
-		return p.Addr(), true
-	}
-	return ip, ip.IsValid()
 }

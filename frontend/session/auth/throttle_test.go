@@ -24,12 +24,16 @@ const appPassword = "aaaa-bbbb-cccc-dddd-eeee-ffff"
 // attempt logs in as user; the right password is "right", and "" stands for a wrong
 // SCRAM proof. It returns the time spent before the check.
 func attempt(t *testing.T, th *Throttle, from, user, password string) (waited time.Duration, rank Rank, err error) {
+	return attemptFrom(t, th, addr(from), user, password)
+}
+
+func attemptFrom(t *testing.T, th *Throttle, from net.Addr, user, password string) (waited time.Duration, rank Rank, err error) {
 	claim := sasl.Claim{User: user}
 	if password != "" {
 		claim.Password = []byte(password)
 	}
 	begin := time.Now()
-	err = th.Try(t.Context(), addr(from), claim, func(r Rank) (sasl.Identity, error) {
+	err = th.Try(t.Context(), from, claim, func(r Rank) (sasl.Identity, error) {
 		waited, rank = time.Since(begin), r
 		switch {
 		case password == appPassword:

@@ -72,7 +72,8 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// Clients try only the strongest mechanism, so SCRAM is offered only while it works for all.
+// Clients try only the strongest mechanism, so SCRAM is offered only on request, and not while
+// a hash cannot answer it.
 func TestScramIsOfferedWithoutImportedHashes(t *testing.T) {
 	s, ctx := storetest.New(t), t.Context()
 	a, err := New(s.Lookup, 2, s.Commit.UpgradeCredential, slog.New(slog.DiscardHandler))
@@ -88,7 +89,9 @@ func TestScramIsOfferedWithoutImportedHashes(t *testing.T) {
 	}
 	const hash = "{SHA256-CRYPT}$5$5VS2veVVzZZSo0Tg$z4uDjQX3wWQkgw2dAfxsHR6oOUrvG4Xraz5CfplW/I9"
 	anna, bo := s.AddAccount("anna@example.org", "pw"), s.AddAccount("bo@example.org", "pw")
-	after("adding accounts", nil, sasl.ScramPlus)
+	after("adding accounts", nil, sasl.Plain)
+	a.WantsScram = func() bool { return true }
+	after("the setting", nil, sasl.ScramPlus)
 	after("an import", s.Commit.SetVerifier(ctx, anna, hash), sasl.Plain)
 	after("another import", s.Commit.SetVerifier(ctx, bo, hash), sasl.Plain)
 	_, err = a.Plain(ctx, "anna@example.org", "pencil å")

@@ -66,7 +66,7 @@ type Authenticator interface {
 	// mailstore.ErrSuspended it also returns the verifier; the client sees that error
 	// only after the proof.
 	Scram(ctx context.Context, user string) (*passwd.Verifier, Lock, Identity, error)
-	// OffersScram reports whether SCRAM works for every account that may log in.
+	// OffersScram reports whether SCRAM is announced.
 	OffersScram() bool
 }
 
@@ -89,8 +89,8 @@ type Options struct {
 	FakeSecret [32]byte
 }
 
-// Mechanisms returns what can be offered, the strongest first. Clients try only the
-// strongest, so it must work for every account. Start also accepts the others.
+// Mechanisms returns what can be offered, the strongest first. Many clients try only the
+// strongest, and only PLAIN and LOGIN work with every password. Start also accepts the others.
 func (o *Options) Mechanisms() []string {
 	if !o.Auth.OffersScram() {
 		return []string{Plain, Login}

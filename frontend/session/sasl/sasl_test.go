@@ -138,7 +138,7 @@ func TestLoginPrompts(t *testing.T) {
 }
 
 // scram is a client of RFC 5802, in as few words as it takes.
-func scram(t *testing.T, o *Options, mech, gs2, user, password string, binding []byte) (Identity, error) {
+func scram(t *testing.T, o *Options, mech, gs2, user, password string, binding []byte, last string) (Identity, error) {
 	t.Helper()
 	x, err := o.Start(mech)
 	if err != nil {
@@ -191,7 +191,7 @@ func scram(t *testing.T, o *Options, mech, gs2, user, password string, binding [
 	if _, ok := x.Identity(); ok {
 		t.Error("there is an identity before the client took the server's proof")
 	}
-	if _, done, err = x.Next(t.Context(), []byte{}); !done || err != nil {
+	if _, done, err = x.Next(t.Context(), []byte(last)); !done || err != nil {
 		t.Errorf("end: %v %v", done, err)
 	}
 	id, _ := x.Identity()
@@ -225,7 +225,7 @@ func TestScram(t *testing.T) {
 		{tls, ScramSHA256, "n,,", "anna", "pencil", "", nil},
 		{tls, ScramSHA256, "y,,", "anna", "pencil", "", ErrCredentials}, // the offer was removed on the way
 	} {
-		id, err := scram(t, c.o, c.mech, c.gs2, c.user, c.password, []byte(c.binding))
+		id, err := scram(t, c.o, c.mech, c.gs2, c.user, c.password, []byte(c.binding), "")
 		if !errors.Is(err, c.want) || c.want == nil && id.Account != 1 {
 			t.Errorf("%s %s %s %s: %v %v, want %v", c.mech, c.gs2, c.user, c.password, id, err, c.want)
 		}
@@ -235,6 +235,36 @@ func TestScram(t *testing.T) {
 	}
 	if got := strings.Join(clear.Mechanisms(), " "); got != "SCRAM-SHA-256 PLAIN LOGIN" {
 		t.Errorf("mechanisms %s", got)
+	}
+}
+
+// Net_SMTP 1.12, which Roundcube uses, sends the line NOOP in place of the last, empty one.
+func TestScramEndsWithAnyLine(t *testing.T) {
+	last, err := DecodeResponse([]byte("NOOP"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, err := scram(t, &Options{Auth: users{}}, ScramSHA256, "n,,", "anna", "pencil", nil, string(last))
+	if err != nil || id.Account != 1 {
+		t.Errorf("%+v, %v", id, err)
+	}
+}
+
+type usersWithoutOffer struct{ users }
+
+func (usersWithoutOffer) OffersScram() bool { return false }
+
+// A client that is set to SCRAM gets it, even if it is not announced.
+func TestScramWithoutOffer(t *testing.T) {
+	o := &Options{Auth: usersWithoutOffer{}, Binding: func(string) ([]byte, bool) { return []byte("exported"), true }}
+	for _, c := range []struct{ mech, gs2, binding string }{
+		{ScramSHA256, "n,,", ""},
+		{ScramSHA256, "y,,", ""},
+		{ScramPlus, "p=tls-exporter,,", "exported"},
+	} {
+		if id, err := scram(t, o, c.mech, c.gs2, "anna", "pencil", []byte(c.binding), ""); err != nil || id.Account != 1 {
+			t.Errorf("%v: %+v, %v", c, id, err)
+		}
 	}
 }
 

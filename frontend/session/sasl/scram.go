@@ -92,13 +92,11 @@ func (s *scramExchange) handleMessage(ctx context.Context, e *Exchange, msg []by
 	return out, s.finishExchange, nil
 }
 
-// finishExchange takes the client's empty answer to the server's final message. That message is
+// finishExchange takes the client's answer to the server's final message. That message is
 // sent as a challenge, because neither SMTP nor IMAP carries additional data with success
-// (RFC 4422 section 3).
-func (s *scramExchange) finishExchange(_ context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
-	if len(msg) != 0 {
-		return nil, nil, ErrMalformed
-	}
+// (RFC 4422 section 3). The answer should be empty, but Roundcube's Net_SMTP 1.12 sends NOOP. Both
+// sides have given their proofs by then, so it is ignored.
+func (s *scramExchange) finishExchange(_ context.Context, e *Exchange, _ []byte) ([]byte, step, error) {
 	e.id = s.id
 	return nil, nil, nil
 }
