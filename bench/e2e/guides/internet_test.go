@@ -44,6 +44,7 @@ var machines = map[string]struct{ fqdn, address string }{
 	"node1": {"node1.example.se", "11.0.0.1"}, "node2": {"node2.example.se", "11.0.0.2"},
 	"node3": {"node3.example.se", "11.0.0.3"}, "node4": {"node4.example.se", "11.0.0.4"},
 	"backup": {"backup.example.org", "11.0.0.9"}, "outside": {"mx.example.org", "11.0.0.25"},
+	"web": {"webmail.example.se", "11.0.0.10"},
 }
 
 // formatAddresses returns the A records of hosts.
