@@ -311,7 +311,7 @@ func TestTLS(t *testing.T) {
 	c.play("C: USER anna@example.org\nS: -ERR [SYS/PERM]\nC: PASS x\nS: -ERR Send USER\nC: AUTH PLAIN\nS: -ERR [SYS/PERM]")
 	// Plaintext after STLS is dropped.
 	c.play("C: STLS\nC: QUIT\nS: +OK Begin").startTLS()
-	if got := c.readText("CAPA"); got != common+"USER\r\nSASL SCRAM-SHA-256 PLAIN LOGIN\r\n" {
+	if got := c.readText("CAPA"); got != common+"USER\r\nSASL PLAIN LOGIN\r\n" {
 		t.Errorf("with TLS: %q", got)
 	}
 	c.play("C: STLS\nS: -ERR\n" + login + "S: +OK Logged in")
@@ -329,7 +329,7 @@ func TestLogins(t *testing.T) {
 		"C: AUTH LOGIN\n=: + VXNlcm5hbWU6\nC: " + encode("anna@example.org") + "\nS: + \nC: " + encode(password),
 		"C: AUTH PLAIN\nS: + \nC: *\nS: -ERR Authentication cancelled\nC: AUTH PLAIN =\nS: -ERR Malformed\nC: AUTH PLAIN !\nS: -ERR Malformed\nC: AUTH X\nS: -ERR No such\n" + login,
 		"C: USER anna@example.org\nC: PASS two  words\nS: +OK\nS: -ERR [AUTH]\nC: PASS " + password + "\nS: -ERR Send USER\n" + login,
-		"C: AUTH\nS: +OK\n=: SCRAM-SHA-256\n=: PLAIN\n=: LOGIN\n=: .\n" + login,
+		"C: AUTH\nS: +OK\n=: PLAIN\n=: LOGIN\n=: .\n" + login,
 	} {
 		k.dial().play(strings.TrimSuffix(transcript, "\n") + "\nS: +OK Logged in\nC: QUIT\nS: +OK").hangUp()
 	}
