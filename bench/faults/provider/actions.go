@@ -47,6 +47,8 @@ var actions = []action{
 	{"block", 1, (*run).blockSender, (*account).canChange, 0},
 	{"old client", 1, (*run).readWithOldClient, (*account).hasMail, 0},
 	{"app passwords", 1, (*run).requireAppPasswords, (*account).hasMail, 0},
+	{"train filter", 2, (*run).trainFilter, (*account).canChange, whole | quiet},
+	{"opt out", 1, (*run).toggleTraining, (*account).isOpen, 0},
 	{"lock", 1, (*run).toggleLock, (*account).canLogIn, 0},
 
 	{"undelete time", 3, (*run).setUndeleteTime, (*account).isOpen, destructive},

@@ -45,6 +45,7 @@ type account struct {
 	password  string
 	suspended bool
 	locked    bool
+	optedOut  bool // of training the spam filter
 	erased    bool
 	quota     int           // in messages; 0 is no limit
 	keep      time.Duration // the undelete time
