@@ -6,19 +6,38 @@
 
 local lua_redis = require 'lua_redis'
 
-local function read_header(task, name, default)
-  return tostring(task:get_request_header(name) or default)
+local function read_header(task, name)
+  return tostring(task:get_request_header(name) or '')
 end
 
--- is_chosen reports whether a request is meant for the named classifier.
+-- A lesson may have this many words. rspamd keeps at most about 1,200 of each part, so that suffices
+-- for a text and its HTML form. Each word costs up to four keys in Redis.
+local max_lesson_words = 2500
+
+local function is_too_long(task)
+  local words = #(task:get_meta_words('raw') or {})
+  for _, part in ipairs(task:get_text_parts() or {}) do
+    words = words + part:get_words_count()
+  end
+  return words > max_lesson_words
+end
+
+-- is_chosen reports whether the named classifier judges a request. Only lessons name a classifier.
 local function is_chosen(task, name)
-  return read_header(task, 'Classifier', 'bayes') == name
+  local named = read_header(task, 'Classifier')
+  if named == '' then
+    return name == 'bayes'
+  end
+  return named == name and not is_too_long(task)
 end
 
 -- may_learn applies the header Altmail-Require of a lesson. "undisputed" declines a lesson that the
 -- classifier contradicts, and "confirmed" also one about which it is unsure.
 local function may_learn(task, is_spam)
-  local required = read_header(task, 'Altmail-Require', '')
+  if is_too_long(task) then
+    return false
+  end
+  local required = read_header(task, 'Altmail-Require')
   local same, opposite = 'BAYES_HAM', 'BAYES_SPAM'
   if is_spam then
     same, opposite = opposite, same

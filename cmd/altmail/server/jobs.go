@@ -124,8 +124,7 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 		Every:   2 * time.Second,
 		Retry:   250 * time.Millisecond, // spam passes until an empty filter is noticed
 		Wake:    n.junk.newController,
-		When:    n.junk.hasController,
-		Reset:   n.junk.dropTrainer,
+		When:    n.junk.hasTrainer,
 	}, {
 		Name:    "root-keys",
 		Purpose: "fetches and rotates root keys",

@@ -18,8 +18,6 @@ type filtering struct {
 	judge   atomic.Pointer[junk.Judge]
 	trainer atomic.Pointer[junk.Trainer] // nil without rspamd's controller
 
-	wanted                  atomic.Pointer[controller] // nil if there is none
-	trained                 controller                 // that of trainer; only its job uses it
 	newJudge, newController job.Signal
 }
 
@@ -91,29 +89,31 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 	return junk.New(cfg), nil
 }
 
-// followJunkController passes junk.rspamd_controller and its password to trainJunk.
+// followJunkController creates the trainer, and replaces it when junk.rspamd_controller or its password
+// changes.
 func (n *Node) followJunkController() error {
 	n.junk.newController = job.NewSignal()
+	var last controller
 	n.settings.Follow(func(cfg *config.Config) error {
 		wanted, err := readController(cfg.Junk) // an error ends the training
-		if wanted.address == "" {
-			n.junk.wanted.Store(nil)
-		} else {
-			n.junk.wanted.Store(&wanted)
+		if wanted == last {
+			return err
+		}
+		var trainer *junk.Trainer
+		if wanted.address != "" {
+			trainer = n.newTrainer(wanted)
+		}
+		if old := n.junk.trainer.Swap(trainer); old != nil {
+			old.Close()
 		}
 		n.junk.newController.Send()
+		last = wanted
 		return err
 	})
 	return nil
 }
 
-func (f *filtering) hasController() bool { return f.wanted.Load() != nil }
-
-func (f *filtering) dropTrainer() {
-	if old := f.trainer.Swap(nil); old != nil {
-		old.Close()
-	}
-}
+func (f *filtering) hasTrainer() bool { return f.trainer.Load() != nil }
 
 // waitForRefill waits while an empty filter is taught from stored mail.
 func (f *filtering) waitForRefill(ctx context.Context) {
@@ -122,18 +122,13 @@ func (f *filtering) waitForRefill(ctx context.Context) {
 	}
 }
 
-// trainJunk is the step that trains rspamd. It replaces the trainer when the controller has changed.
+// trainJunk is the step that trains rspamd.
 func (n *Node) trainJunk(ctx context.Context) (job.Result, error) {
-	wanted := n.junk.wanted.Load()
-	if wanted == nil {
+	trainer := n.junk.trainer.Load()
+	if trainer == nil {
 		return job.Result{Idle: true}, nil
 	}
-	if n.junk.trainer.Load() == nil || *wanted != n.junk.trained {
-		n.junk.dropTrainer()
-		n.junk.trainer.Store(n.newTrainer(*wanted))
-		n.junk.trained = *wanted
-	}
-	return n.junk.trainer.Load().Step(ctx)
+	return trainer.Step(ctx)
 }
 
 // controller is the way to rspamd's controller. The zero value means that there is none.

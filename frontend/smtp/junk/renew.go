@@ -15,9 +15,6 @@ const (
 	// that has left lessons out.
 	renewalInterval = 24 * time.Hour
 	earlyRenewal    = time.Hour
-	// maxRefillWait is how long incoming mail waits while an empty classifier is taught. Its sender
-	// waits for ten minutes (RFC 5321 section 4.5.3.2.6).
-	maxRefillWait = 2 * time.Minute
 )
 
 // findRenewalInterval returns the longest time between two renewals. It leaves half of erase_within
@@ -41,27 +38,30 @@ func (t *Trainer) isRenewalDue() bool {
 // classifier, which judges until then. An operator's own classifier only gets the lessons.
 func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) error {
 	t.changeStats(func(s *TrainerStats) { s.Pending = 1 })
-	if t.state.isRenewable && !canJudge(t.state.learned) {
-		t.holdMail()
-	}
-	defer t.releaseMail()
-	groups := t.cfg.Groups()
-	if err := t.syncGroups(ctx, groups); err != nil {
-		t.refillDeadline = time.Time{} // the refill has not begun
+	if err := t.syncDirectory(ctx); err != nil {
 		return err
 	}
+	if t.refillDeadline.IsZero() { // a refill that fails and starts over gets no more time
+		t.refillDeadline = t.cfg.Now().Add(maxRefillWait)
+	}
+	limit := time.AfterFunc(t.refillDeadline.Sub(t.cfg.Now()), t.mail.release)
+	defer limit.Stop()
+
+	groups := t.cfg.Groups()
+	isCurrent := t.syncGroups(ctx, groups)
 	examined, err := t.cfg.Lookup.ListModSeqs()
 	if err != nil {
 		return err
 	}
 	g := newGeneration(t.state, examined, t.cfg.Now())
 	g.groups = len(groups)
+	g.isIncomplete = !isCurrent
 	sample, err := t.drawSample(accounts, g)
 	if err != nil {
 		return err
 	}
 	if !canJudge([classes]int{classWanted: len(sample[classWanted]), classJunk: len(sample[classJunk])}) {
-		t.releaseMail()
+		t.mail.release()
 	}
 
 	// The classes take turns too, so that the classifier can soon check the lessons.
@@ -79,19 +79,34 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 	return nil
 }
 
-// syncGroups waits until this node knows all mail, deletions and choices of the users.
-func (t *Trainer) syncGroups(ctx context.Context, groups []cluster.GroupID) error {
+// mustHoldMail reports whether incoming mail should wait for a renewal that is due.
+func (t *Trainer) mustHoldMail() bool {
+	hasTime := t.refillDeadline.IsZero() || t.cfg.Now().Before(t.refillDeadline)
+	return t.state.isRenewable && !canJudge(t.state.learned) && hasTime
+}
+
+// syncDirectory waits until this node knows who has opted out or locked an account.
+func (t *Trainer) syncDirectory(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	if err := t.cfg.Lookup.SyncDirectory(ctx); err != nil {
 		return notCurrentError{err}
 	}
+	return nil
+}
+
+// syncGroups waits until this node knows all mail and deletions, and reports whether it does. A group
+// that has stopped must not leave the others without a filter, and has conditions of its own.
+func (t *Trainer) syncGroups(ctx context.Context, groups []cluster.GroupID) bool {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	isCurrent := true
 	for _, g := range groups {
-		if err := t.cfg.Lookup.Sync(ctx, g); err != nil {
-			return notCurrentError{err}
+		if t.cfg.Lookup.Sync(ctx, g) != nil {
+			isCurrent = false
 		}
 	}
-	return nil
+	return isCurrent
 }
 
 // notCurrentError means that this node lacks a majority or lags, which has conditions of its own.
@@ -132,31 +147,4 @@ func (t *Trainer) mayKeepClassifier() bool {
 	}
 	age := t.cfg.Now().Sub(time.Unix(0, nanoseconds))
 	return age >= 0 && age < t.cfg.EraseWithin()-2*t.findRenewalInterval()
-}
-
-// holdMail makes WaitForRefill wait. A refill that fails and starts over gets no more time.
-func (t *Trainer) holdMail() {
-	if t.refillDeadline.IsZero() {
-		t.refillDeadline = t.cfg.Now().Add(maxRefillWait)
-	}
-	hold, release := context.WithTimeout(context.Background(), t.refillDeadline.Sub(t.cfg.Now()))
-	t.releaseMail = release
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.refilled = hold.Done()
-}
-
-// WaitForRefill waits while an empty classifier is being taught from stored mail, as after a reboot,
-// so that no spam passes meanwhile. It returns after at most two minutes, or when ctx ends.
-func (t *Trainer) WaitForRefill(ctx context.Context) {
-	t.mu.Lock()
-	refilled := t.refilled
-	t.mu.Unlock()
-	if refilled == nil {
-		return
-	}
-	select {
-	case <-refilled:
-	case <-ctx.Done():
-	}
 }

@@ -116,6 +116,9 @@ func (t *Trainer) offerText(ctx context.Context, g *generation, l lesson, text [
 	if l.basis == uncontested { // a stranger has chosen it, and no user vouches for it
 		return declined, nil
 	}
-	from.disputed[l.class]++
-	return t.controller.learnMessage(ctx, g.classifier, l.class, requireNothing, text)
+	result, err = t.controller.learnMessage(ctx, g.classifier, l.class, requireNothing, text)
+	if result == learned {
+		from.disputed[l.class]++
+	}
+	return result, err
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/change"
@@ -78,7 +79,7 @@ func (s *TrainerStats) countLesson(class class, result lessonResult) {
 
 // Trainer teaches this node's rspamd from the mail that users have sorted. It keeps nothing on disk:
 // it begins with a sample of stored mail, follows the changes, and starts over each day.
-// Only Stats and WaitForRefill may be called beside Step.
+// Step must not run beside itself.
 type Trainer struct {
 	cfg        TrainerConfig
 	controller controller
@@ -92,28 +93,31 @@ type Trainer struct {
 	current       *generation // nil while the classifier needs a sample
 
 	refillDeadline time.Time
-	releaseMail    func() // ends the last holdMail
+	mail           mailHold
 
-	mu       sync.Mutex
-	stats    TrainerStats
-	refilled <-chan struct{}
+	mu    sync.Mutex
+	stats TrainerStats
 }
 
 // NewTrainer returns a Trainer, which must be closed.
 func NewTrainer(cfg TrainerConfig) *Trainer {
-	return &Trainer{
-		cfg:         cfg,
-		controller:  controller{newRspamd(cfg.Controller), cfg.Password},
-		finder:      lessonFinder{lookup: cfg.Lookup, moves: moveLogs{}, now: cfg.Now},
-		changes:     cfg.Feed.Subscribe(0),
-		changed:     map[mailstore.AccountID]bool{},
-		releaseMail: func() {},
-		stats:       TrainerStats{Pending: 1},
+	t := &Trainer{
+		cfg:        cfg,
+		controller: controller{newRspamd(cfg.Controller), cfg.Password},
+		finder:     lessonFinder{lookup: cfg.Lookup, moves: moveLogs{}, now: cfg.Now},
+		changes:    cfg.Feed.Subscribe(0),
+		changed:    map[mailstore.AccountID]bool{},
+		stats:      TrainerStats{Pending: 1},
 	}
+	t.mail.hold()
+	return t
 }
 
-// Close ends the Trainer's subscription to changes.
-func (t *Trainer) Close() { t.changes.Close() }
+// Close ends the Trainer's subscription to changes, and lets waiting mail pass.
+func (t *Trainer) Close() {
+	t.changes.Close()
+	t.mail.release()
+}
 
 // Stats returns the counters and the state of the classifier.
 func (t *Trainer) Stats() TrainerStats {
@@ -128,21 +132,26 @@ func (t *Trainer) changeStats(edit func(*TrainerStats)) {
 	edit(&t.stats)
 }
 
-// Step renews the classifier if that is due, and teaches the lessons in changed accounts. An error
+// Step renews the classifier if that is due, and otherwise teaches the lessons in changed accounts. An error
 // that stalls the training is tolerated, because Stats reports it.
 func (t *Trainer) Step(ctx context.Context) (job.Result, error) {
 	accounts := job.NewBatch(ctx, "account", readTimeout)
-	err := t.trainClassifier(ctx, accounts)
+	err := boundary.Run(boundary.Junk, func() error { return t.trainClassifier(ctx, accounts) })
 	if _, isBehind := errors.AsType[notCurrentError](err); isBehind {
-		return job.Result{Idle: true, Next: syncRetry}, nil
+		return job.Result{Idle: true, Next: syncRetry}, nil // a hold lasts, since no recipient is accepted now
 	}
+	t.mail.release()
 	t.changeStats(func(s *TrainerStats) { s.Err = err })
 	if err != nil {
 		t.stateRead = time.Time{}
 		return job.Result{}, job.Tolerate(err)
 	}
 	t.collectEvents()
-	t.changeStats(func(s *TrainerStats) { s.Pending = len(t.changed) })
+	pending := len(t.changed)
+	if t.hasLostEvents || t.isRenewalDue() {
+		pending++
+	}
+	t.changeStats(func(s *TrainerStats) { s.Pending = pending })
 	return job.Result{}, accounts.Err()
 }
 
@@ -151,12 +160,15 @@ func (t *Trainer) trainClassifier(ctx context.Context, accounts *job.Batch) erro
 	if err := t.checkClassifier(ctx); err != nil {
 		return err
 	}
-	if t.isRenewalDue() {
-		if err := t.renewClassifier(ctx, accounts); err != nil {
-			return err
-		}
+	if !t.isRenewalDue() {
+		return t.teachChanges(ctx, accounts)
 	}
-	return t.teachChanges(ctx, accounts)
+	if t.mustHoldMail() {
+		t.mail.hold()
+	} else {
+		t.mail.release()
+	}
+	return t.renewClassifier(ctx, accounts)
 }
 
 // checkClassifier reads the classifier's state, and asks for a sample if it has lost its lessons.

@@ -2,6 +2,7 @@ package junk
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -14,6 +15,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/offload/offloadtest"
 )
 
 const eraseWithin = 7 * 24 * time.Hour
@@ -306,14 +308,7 @@ func (s *school) storeEnough() {
 
 // isMailHeld reports whether WaitForRefill would wait.
 func (s *school) isMailHeld() bool {
-	s.trainer.mu.Lock()
-	defer s.trainer.mu.Unlock()
-	select {
-	case <-s.trainer.refilled:
-		return false
-	default:
-		return s.trainer.refilled != nil
-	}
+	return s.trainer.mail.findRelease() != nil
 }
 
 func TestRenewalForgetsWithoutAGap(t *testing.T) {
@@ -417,9 +412,12 @@ func TestSampleWaitsForAllMail(t *testing.T) {
 	s := newSchool(t, &fakeController{})
 	s.playStory(s.anna, "Junk")
 	s.restartNode()
+	if !s.isMailHeld() {
+		t.Error("mail passes before the first look at the classifier")
+	}
 	s.Unavailable(true)
 	result, err := s.trainer.Step(t.Context())
-	if stats := s.trainer.Stats(); !result.Idle || err != nil || stats.Renewals > 0 || stats.Err != nil {
+	if stats := s.trainer.Stats(); !result.Idle || err != nil || stats.Renewals > 0 || stats.Err != nil || !s.isMailHeld() {
 		t.Errorf("without a majority: %+v, %v, %+v", result, err, stats)
 	}
 	s.Unavailable(false)
@@ -450,6 +448,22 @@ func TestFailingLessonsStopNobodyElse(t *testing.T) {
 	if tries != 2*maxFailures {
 		t.Errorf("%d tries", tries)
 	}
+}
+
+func TestSampleWithBucket(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	for range 2 * maxFailures {
+		s.store(s.anna, "Archive", strings.Repeat(rand.Text()+"\r\n", 4000), "")
+	}
+	bucket := s.AttachBucket()
+	s.OffloadAll()
+	s.store(s.anna, "Junk", "spam", "")
+	bucket.SetFault(offloadtest.Refuse)
+	s.restartNode()
+	s.expectCounts(0, 1)
+	bucket.SetFault(nil)
+	s.PassHours(1)
+	s.expectCounts(2*maxFailures, 1)
 }
 
 func TestOperatorsOwnRspamd(t *testing.T) {
