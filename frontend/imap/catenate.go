@@ -71,6 +71,9 @@ func (c *call) joinParts(parts []imapwire.CatPart) ([]byte, error) {
 
 // badURL is the answer to a URL that names nothing of this account.
 func badURL(url, text string) error {
+	if url == "" {
+		url = `""` // the code needs an argument (RFC 4469 section 5)
+	}
 	return no(withArgs(codeBadURL, "%s", imapwire.AppendURL(nil, url)), text)
 }
 

@@ -260,7 +260,7 @@ func TestCompressTellsNothingAfter(t *testing.T) {
 	if got := c.ok("FETCH 2 UID"); len(got) != 1 || got[0] != "* 2 FETCH (UID 2)" {
 		t.Errorf("%q", got)
 	}
-	if got := c.ok("NOOP"); len(got) != 1 || got[0] != "* 1 EXPUNGE" {
+	if got := c.ok("NOOP"); len(got) != 2 || got[0] != "* 1 EXPUNGE" || got[1] != "* 1 RECENT" {
 		t.Errorf("%q", got)
 	}
 }

@@ -104,7 +104,11 @@ var differences = []struct {
 	}},
 	{"encoded message", func(x *difference) bool { return x.encodedMessage() }},
 	{"message/global", func(x *difference) bool {
-		return x.item == "body kind" && isMessage(x.a) && strings.EqualFold(x.a.kids[1].text, "global") && !isMessage(x.b)
+		return x.item == "body kind" && isMessage(x.a) && !isMessage(x.b) && strings.EqualFold(x.b.kids[1].text, "global")
+	}},
+	{"8-bit text about a delivery status", func(x *difference) bool {
+		isBasicField := slices.Contains([]string{"body parameters", "body id", "body description"}, x.item)
+		return isBasicField && x.part().Is("message", "delivery-status") && !isASCII(string(x.header))
 	}},
 	{"boundary that only begins the line", func(x *difference) bool {
 		return x.boundaryBeginsLine() && (strings.HasPrefix(x.item, "body ") || ofPart(x.item, "") || x.ta != "")

@@ -90,7 +90,7 @@ func (d *dovecotHome) dial() *client {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	c := &client{t: t, conn: pipe{Reader: out, WriteCloser: in}, log: func(string) {}}
+	c := &client{t: t, conn: pipe{Reader: out, WriteCloser: in}, foreign: true, log: func(string) {}}
 	c.r = bufio.NewReader(out)
 	t.Cleanup(func() {
 		if err := in.Close(); err != nil && !errors.Is(err, os.ErrClosed) {

@@ -10,7 +10,6 @@ import (
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -44,10 +43,12 @@ type fetcher struct {
 	atts     []imapwire.FetchAtt
 	need     need
 	markSeen bool
+	seenAtts []imapwire.FetchAtt // atts for a message that becomes \Seen
+	stored   mailstore.UIDSet    // messages that were marked \Seen before their responses
 
 	rows []mailstore.Message // looked up and not in a batch yet
 	// Results of the batches sent so far.
-	seen                      mailstore.UIDSet // messages to be marked \Seen
+	seen                      mailstore.UIDSet // messages that were sent as newly \Seen
 	unknownEncoding, expunged bool
 	damaged                   error // why messages were left out
 }
@@ -92,31 +93,34 @@ func cmdFetch(c *call) error {
 	if err != nil {
 		return err
 	}
-	var since mailstore.ModSeq
-	if q.ChangedSince != nil {
-		since = mailstore.ModSeq(*q.ChangedSince)
+	if q.ChangedSince != nil && *q.ChangedSince > 0 {
+		uids, err = s.box.selectChanged(uids, mailstore.ModSeq(*q.ChangedSince))
+		if err != nil {
+			return err
+		}
 	}
-	if since == 0 {
-		uids = c.applyMessageLimit(uids) // otherwise sendBatches applies it to the changed messages
+	uids = c.applyMessageLimit(uids)
+	if s.condStore {
+		return f.storeThenSend(uids, missing)
 	}
+	return f.sendThenStore(uids, missing)
+}
 
-	err = f.sendBatches(uids, since)
-	if errors.Is(err, cluster.ErrNotHere) && !isFatal(err) {
-		f.warnOfOmission()
+// selectChanged returns those of uids that have changed after since. It reads only the MODSEQ index.
+func (b *view) selectChanged(uids mailstore.UIDSet, since mailstore.ModSeq) (mailstore.UIDSet, error) {
+	v := b.owner.Read()
+	defer v.Close()
+	ch, err := v.Since(b.id, since)
+	if errors.Is(err, mailstore.ErrNoMailbox) {
+		return nil, errBoxGone
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if len(f.seen) == 0 && s.pipeline == nil {
-		return f.explainOmissions(missing)
+	if since > ch.HighestModSeq {
+		return nil, nil
 	}
-	storeSeen := f.queueSeen()
-	f.atts, f.rows = nil, nil
-	c.finish = func() error {
-		storeSeen()
-		return f.explainOmissions(missing)
-	}
-	return nil
+	return uids.Intersect(ch.Changed), nil
 }
 
 // resolveFetchSet is resolveSet for the set of a FETCH, narrowed by its PARTIAL modifier.
@@ -150,11 +154,16 @@ func (f *fetcher) warnOfOmission() {
 	}
 }
 
-// explainOmissions returns the error for the messages that were not sent. missing is set if
-// one was known to be expunged.
-func (f *fetcher) explainOmissions(missing bool) error {
+// explainOmissions returns the error for the messages that were not sent. sendErr is the result of
+// sendBatches, and missing is set if a message was known to be expunged.
+func (f *fetcher) explainOmissions(sendErr error, missing bool) error {
 	c := f.c
 	switch {
+	case sendErr != nil:
+		if errors.Is(sendErr, cluster.ErrNotHere) && !isFatal(sendErr) {
+			f.warnOfOmission()
+		}
+		return sendErr
 	case f.damaged != nil:
 		f.warnOfOmission()
 		return f.damaged
@@ -198,6 +207,7 @@ func (f *fetcher) planItems(q *imapwire.Fetch) error {
 	if slices.ContainsFunc(f.atts, setsSeen) {
 		// RFC 4314 section 4: not without the right.
 		f.markSeen = !f.s.box.readOnly && f.s.box.rights.Has(mailstore.RightSeen)
+		f.planSeenItems()
 	}
 	return nil
 }
@@ -220,24 +230,7 @@ func setsSeen(a imapwire.FetchAtt) bool {
 }
 
 // sendBatches sends the requested data in batches.
-func (f *fetcher) sendBatches(uids mailstore.UIDSet, since mailstore.ModSeq) error {
-	if since > 0 {
-		// Use the MODSEQ index to read only changed messages.
-		v := f.s.box.owner.Read()
-		defer v.Close()
-		ch, err := v.Since(f.s.box.id, since)
-		v.Close()
-		if errors.Is(err, mailstore.ErrNoMailbox) {
-			return errBoxGone
-		}
-		if err != nil {
-			return err
-		}
-		if since > ch.HighestModSeq {
-			return nil
-		}
-		uids = f.c.applyMessageLimit(uids.Intersect(ch.Changed))
-	}
+func (f *fetcher) sendBatches(uids mailstore.UIDSet) error {
 	next := func() (*fetchBatch, int64, bool, error) { return f.nextBatch(&uids) }
 	return inOrder(&f.s.srv.ahead, next, (*fetchBatch).buildResponses, f.sendBatch)
 }
@@ -302,19 +295,19 @@ func (f *fetcher) estimateBytes(m *mailstore.Message) int64 {
 // sendBatch sends a batch, adds its results to those of the command, and recycles it.
 func (f *fetcher) sendBatch(b *fetchBatch) error {
 	s := f.s
-	if err := b.writeResponses(s.w); err != nil {
-		return err
-	}
+	err := b.writeResponses(s.w)
 	if err := s.w.Err(); err != nil {
 		return &connError{err}
 	}
-	for _, r := range b.seen {
-		f.seen = f.seen.AddRange(r)
+	// The responses before an error were sent.
+	f.recordSeen(b.seen)
+	s.box.shown = max(s.box.shown, b.shown)
+	if err != nil {
+		return err
 	}
 	f.unknownEncoding = f.unknownEncoding || b.unknownEncoding
 	f.expunged = f.expunged || b.expunged
 	f.damaged = chooseOmission(f.damaged, b.damaged)
-	s.box.shown = max(s.box.shown, b.shown)
 	b.reset()
 	batches.Put(b)
 	return f.c.ctx.Err()
@@ -388,31 +381,4 @@ func (c *call) forEachRow(uids mailstore.UIDSet, fn func(*mailstore.Message) err
 		}
 	}
 	return nil
-}
-
-// seenChange is the flag change caused by reading a message.
-var seenChange = commit.FlagChange{Mode: commit.Add, Flags: mailstore.FlagSeen}
-
-// queueSeen queues the change that sets \Seen on the fetched messages (RFC 9051 section 6.4.5),
-// and returns a function that waits for it. The new flags are sent when the command ends.
-// Without a quorum the client can still read.
-func (f *fetcher) queueSeen() (wait func()) {
-	if len(f.seen) == 0 {
-		return func() {}
-	}
-	s := f.s
-	p := s.openPipeline()
-	p.willReport(f.seen)
-	stored := p.batch.Store(s.box.owner, s.box.id, f.seen, seenChange)
-	return func() {
-		res, err := stored(f.c.ctx)
-		s.stale = true
-		if len(res.Changed) > 0 {
-			s.recordOwnChange(res.ModSeq)
-		}
-		if err != nil {
-			s.srv.stats.unavailable.Add(1)
-			s.w.Status("*", goimap.StatusResponseTypeNo, goimap.ResponseCodeUnavailable, `\Seen could not be stored at this time`)
-		}
-	}
 }

@@ -31,7 +31,7 @@ type fetchBatch struct {
 	out      memory
 	err      error
 
-	seen                      mailstore.UIDSet
+	seen                      []sentFlags
 	shown                     mailstore.ModSeq // the highest MODSEQ sent
 	unknownEncoding, expunged bool
 	damaged                   error // why a message was left out
@@ -63,7 +63,6 @@ const maxKept = 4 << 20
 func (b *fetchBatch) reset() {
 	keep := fetchBatch{
 		out:      memory{b.out.b[:0]},
-		seen:     b.seen[:0],
 		buf:      b.buf[:0],
 		ids:      b.ids[:0],
 		gathered: b.gathered,
@@ -179,8 +178,8 @@ func (b *fetchBatch) writeRows() error {
 	return err
 }
 
-// lookUpRows gathers the contents of the batch's messages, and notes those that become \Seen. It
-// reads the rows first if the batch has none yet. Only the first call does anything.
+// lookUpRows gathers the contents of the batch's messages. It reads the rows first if the batch has
+// none yet. Only the first call does anything.
 func (b *fetchBatch) lookUpRows() error {
 	if b.ready {
 		return nil
@@ -198,18 +197,7 @@ func (b *fetchBatch) lookUpRows() error {
 	for i := range b.rows {
 		b.ids = append(b.ids, b.rows[i].Content)
 	}
-	if err := v.Gather(&b.gathered, b.ids); err != nil {
-		return err
-	}
-	if !b.f.markSeen {
-		return nil
-	}
-	for i := range b.rows {
-		if m := &b.rows[i]; m.Flags&mailstore.FlagSeen == 0 {
-			b.seen = b.seen.Add(m.UID)
-		}
-	}
-	return nil
+	return v.Gather(&b.gathered, b.ids)
 }
 
 // beginResponse starts a response and returns the output to append to; ok is false if
@@ -242,7 +230,7 @@ func (b *fetchBatch) appendRowItem(out []byte, a *imapwire.FetchAtt, m *mailstor
 	switch a.Item {
 	case imapwire.FetchFlags:
 		out = append(out, "FLAGS ("...)
-		out = b.f.s.appendFlags(out, m)
+		out = b.f.s.appendFlags(out, b.f.predictFlags(m), m)
 		return append(out, ')')
 	case imapwire.FetchUID:
 		out = append(out, "UID "...)
@@ -292,21 +280,23 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 	if !ok {
 		return nil
 	}
-	for i := range b.f.atts {
+	atts := b.f.chooseItems(m)
+	for i := range atts {
 		if i > 0 {
 			out = append(out, ' ')
 		}
 		b.meter.Step()
-		out, err = b.appendSummaryItem(out, &b.f.atts[i], m, o)
+		out, err = b.appendSummaryItem(out, &atts[i], m, o)
 		if err != nil {
 			// Nothing of this message is in the buffer yet.
-			return b.skipUnreadable(m, err)
+			return b.skipUnreadable(err)
 		}
 		if len(out)-len(b.out.b) > maxOut {
 			return errStream
 		}
 	}
 	b.out.SetBuf(append(out, ")\r\n"...))
+	b.recordAnswered(m)
 	return nil
 }
 
@@ -328,7 +318,7 @@ func (b *fetchBatch) prefetchBodies() {
 // skipUnreadable omits a message that cannot be read; the others are still sent. Retrying does
 // not help if the message is damaged or lost on all nodes. A timeout of the bucket ends the
 // command, because each further message could take as long.
-func (b *fetchBatch) skipUnreadable(m *mailstore.Message, err error) error {
+func (b *fetchBatch) skipUnreadable(err error) error {
 	switch {
 	case errors.Is(err, mailstore.ErrExpunged):
 		b.expunged = true
@@ -341,7 +331,6 @@ func (b *fetchBatch) skipUnreadable(m *mailstore.Message, err error) error {
 	default:
 		return err
 	}
-	b.seen = b.seen.Without(mailstore.UIDSet{{First: m.UID, Last: m.UID}})
 	return nil
 }
 
@@ -379,7 +368,7 @@ func (b *fetchBatch) appendSummaryItem(out []byte, a *imapwire.FetchAtt, m *mail
 		if err != nil {
 			return out, err
 		}
-		out, ok := x.AppendBodyStructure(out, extended, utf8)
+		out, ok := x.AppendBodyStructure(out, message.StructureForm{Extended: extended, UTF8: utf8, Rev2: b.f.s.rev2})
 		if !ok {
 			return out, errors.Join(mailstore.ErrDamaged, errors.New("a parsed message has no parts"))
 		}
@@ -410,7 +399,7 @@ func (b *fetchBatch) appendSummaryItem(out []byte, a *imapwire.FetchAtt, m *mail
 // writeFromBody answers m, the first of the rows, from its body. Everything that can
 // fail without harm does so before the response begins.
 func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
-	atts := b.f.atts
+	atts := b.f.chooseItems(m)
 	exists, err := b.gathered.Open(len(b.ids)-len(b.rows), &b.content)
 	if err != nil {
 		return err
@@ -428,8 +417,8 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
 
 	bins := make([]binary, len(atts))
-	if err := b.prepareBody(w, o, bins); err != nil {
-		return b.skipUnreadable(m, err)
+	if err := b.prepareBody(w, o, atts, bins); err != nil {
+		return b.skipUnreadable(err)
 	}
 
 	out, ok := b.beginResponse(w, m)
@@ -447,7 +436,7 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 			out, err = b.appendSummaryItem(out, &atts[i], m, o)
 		}
 		if err != nil {
-			return b.abortResponse(w, m, begun, err)
+			return b.abortResponse(w, begun, err)
 		}
 		b.meter.Tick()
 		w.SetBuf(out)
@@ -456,10 +445,11 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 			err = errStream
 		}
 		if err != nil {
-			return b.abortResponse(w, m, begun, err)
+			return b.abortResponse(w, begun, err)
 		}
 	}
 	w.SetBuf(append(out, ")\r\n"...))
+	b.recordAnswered(m)
 	return nil
 }
 
@@ -494,7 +484,7 @@ func (b *fetchBatch) writeBodyItem(w sink, out []byte, a *imapwire.FetchAtt, bin
 
 // prepareBody opens the body and reads all that can be read before the response begins. For each
 // BINARY item it fills in the element of bins with the same index.
-func (b *fetchBatch) prepareBody(w sink, o *messageReader, bins []binary) error {
+func (b *fetchBatch) prepareBody(w sink, o *messageReader, atts []imapwire.FetchAtt, bins []binary) error {
 	if b.f.need < needBody {
 		return o.openHeader() // only the size of the response has led here
 	}
@@ -507,7 +497,7 @@ func (b *fetchBatch) prepareBody(w sink, o *messageReader, bins []binary) error 
 			return err
 		}
 	}
-	for i, a := range b.f.atts {
+	for i, a := range atts {
 		var err error
 		switch {
 		case a.Item == imapwire.FetchBinary || a.Item == imapwire.FetchBinarySize:
@@ -530,13 +520,13 @@ func isFields(sec *imapwire.Section) bool {
 // abortResponse handles an error in the middle of a response. A response in memory is
 // discarded. Once sending has begun, only closing the connection shows the client that
 // it is incomplete.
-func (b *fetchBatch) abortResponse(w sink, m *mailstore.Message, begun int, err error) error {
+func (b *fetchBatch) abortResponse(w sink, begun int, err error) error {
 	if werr := w.Err(); werr != nil {
 		return &connError{werr}
 	}
 	if w == sink(&b.out) {
 		b.out.b = b.out.b[:begun]
-		return b.skipUnreadable(m, err)
+		return b.skipUnreadable(err)
 	}
 	b.f.s.srv.stats.errors.Add(1)
 	b.f.s.srv.log.Error("imap: message could not be read to its end", "err", err)

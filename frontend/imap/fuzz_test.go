@@ -43,6 +43,7 @@ func FuzzSession(f *testing.F) {
 			c.ok("ENABLE IMAP4rev2")
 			c.ok("EXAMINE INBOX")
 		}
+		c.grammar.recordInput(string(in))
 		go func() {
 			// The end ends whatever the input began: a literal, IDLE, SASL.
 			if _, err := conn.Write(in); err == nil {

@@ -37,7 +37,7 @@ func TestLostBody(t *testing.T) {
 		{"FETCH 1:2 ENVELOPE", "OK", []string{"* 1 FETCH (ENVELOPE (NIL NIL NIL NIL NIL NIL NIL NIL NIL NIL))", `* 2 FETCH (ENVELOPE (NIL "two" NIL NIL NIL NIL NIL NIL NIL NIL))`}},
 		{"SORT (TO) UTF-8 ALL", "OK", []string{"* SORT 1 2 3"}},
 		// What could not be read was not seen.
-		{"FETCH 1:2 BODY[TEXT]", "NO", []string{"* 2 FETCH (BODY[TEXT] {6}\r\nword\r\n)", `* 2 FETCH (UID 2 FLAGS (\Seen))`}},
+		{"FETCH 1:2 BODY[TEXT]", "NO", []string{"* 2 FETCH (FLAGS (\\Seen) BODY[TEXT] {6}\r\nword\r\n)"}},
 	} {
 		reported, tagged := c.do(x.cmd)
 		for i := range reported {
@@ -86,7 +86,7 @@ func TestTemporaryOmissionIsReported(t *testing.T) {
 	for _, errs := range [][]error{{mailstore.ErrBucket, mailstore.ErrLost}, {mailstore.ErrLost, mailstore.ErrBucket}} {
 		var b fetchBatch
 		for _, cause := range errs {
-			if err := b.skipUnreadable(&mailstore.Message{UID: 1}, cause); err != nil {
+			if err := b.skipUnreadable(cause); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -99,7 +99,10 @@ func (c *call) compileSearch(q *imapwire.Search, b *view) (*matcher, error) {
 		return s, nil
 	}
 	switch q.Charset {
-	case "", "UTF-8", "US-ASCII":
+	case "":
+		// JavaMail 1.6.5 enables UTF8=ACCEPT and then sends ISO-8859-1.
+		decode = func(s string) (string, error) { return string(message.DecodeCharset("", []byte(s))), nil }
+	case "UTF-8", "US-ASCII":
 	default:
 		charset, known := message.LookupCharset(q.Charset)
 		if !known {

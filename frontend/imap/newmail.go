@@ -50,7 +50,7 @@ func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error 
 		f := fetcher{c: &call{s: s, ctx: s.ctx, cmd: commands["UID FETCH"]}, s: s}
 		f.planItems(&imapwire.Fetch{Atts: mergeWishes(wishes, which)})
 		f.markSeen = false
-		err := f.sendBatches(alike[which], 0)
+		err := f.sendBatches(alike[which])
 		if isFatal(err) {
 			return err
 		}

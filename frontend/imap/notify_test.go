@@ -128,7 +128,7 @@ func TestNotifyUntold(t *testing.T) {
 	d.ok("STORE 2 +FLAGS (\\Deleted)")
 	d.ok("EXPUNGE")
 	lines, tagged := c.do("NOOP")
-	if len(lines) != 1 || lines[0] != "* VANISHED 2" {
+	if len(lines) != 2 || lines[0] != "* VANISHED 2" || lines[1] != "* 1 RECENT" {
 		t.Errorf("%q %s", lines, tagged)
 	}
 	lines = c.ok("UID FETCH 1 (MODSEQ)")

@@ -53,7 +53,7 @@ func (p *pipeline) willReport(uids mailstore.UIDSet) {
 	p.reported = mailstore.MergeRanges(slices.Concat(p.reported, uids))
 }
 
-// admits reports whether a command may start before the pipeline has ended. FETCH sends its
+// admits reports whether a command may start before the pipeline has ended. FETCH may send its
 // data at once, so it follows only its like.
 func (p *pipeline) admits(cmd *command) bool {
 	return cmd.pipelined && !(cmd.fetches && p.changes)
@@ -143,6 +143,9 @@ func (s *clientSession) finishPipeline() error {
 		if err := s.completeCommand(c, err); err != nil {
 			return err
 		}
+	}
+	if s.box != nil {
+		s.box.sentFlags = nil
 	}
 	return nil
 }

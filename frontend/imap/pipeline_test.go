@@ -369,6 +369,8 @@ func TestPipelineMatchesOneByOne(t *testing.T) {
 				subscribed = subscribed || strings.Contains(commands[j], "SUBSCRIBE")
 				lines := slices.DeleteFunc(a.untagged, func(l string) bool {
 					switch {
+					case strings.HasSuffix(l, " RECENT"): // it follows an expunge only if the message was \Recent
+						return true
 					case !strings.Contains(l, " FETCH "):
 						return strings.Contains(l, "[HIGHESTMODSEQ") || strings.HasPrefix(l, "* FLAGS") || strings.Contains(l, "[PERMANENTFLAGS")
 					case strings.Contains(commands[j], "FETCH"): // its data may come early
@@ -410,7 +412,7 @@ func TestPipelineAmongOthers(t *testing.T) {
 			uid := rapid.IntRange(1, 6).Draw(rt, "uid")
 			return strings.NewReplacer("%u", fmt.Sprint(uid), "%n", fmt.Sprint(uid+6), "%b", box).Replace(rapid.SampledFrom([]string{
 				`UID STORE %u +FLAGS.SILENT (\Flagged)`, `UID STORE %u -FLAGS.SILENT (\Flagged)`, `UID STORE %u +FLAGS (\Draft)`, `UID STORE %n +FLAGS (\Draft)`,
-				"UID MOVE %u Trash", "UID MOVE %n Trash", "UID COPY %u %b", "APPEND %b" + shortMessage, "UID FETCH %u (MODSEQ BODY[]<0.0>)",
+				"UID MOVE %u Trash", "UID MOVE %n Trash", "UID COPY %u %b", "APPEND %b" + shortMessage, "UID FETCH %u (MODSEQ BODY[]<99.1>)",
 			}).Draw(rt, "command"))
 		}
 		commands := rapid.SliceOfN(rapid.Custom(draw), 2, 8).Draw(rt, "commands")

@@ -1,6 +1,7 @@
 package imap
 
 import (
+	"strings"
 	"time"
 
 	goimap "github.com/emersion/go-imap/v2"
@@ -29,8 +30,12 @@ func (p *progress) step(n int) error {
 	if p.done >= p.total || time.Since(p.last) < p.s.srv.config().Limits.InProgress {
 		return nil
 	}
+	tag := `"` + p.s.frame.Tag + `"`
+	if strings.Contains(tag, "]") {
+		tag = "NIL" // the bracket would end the response code
+	}
 	w := p.s.w
-	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeInProgress, `("%s" %d %d)`, p.s.frame.Tag, p.done, p.total), "Still looking")
+	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeInProgress, "(%s %d %d)", tag, p.done, p.total), "Still looking")
 	p.last = time.Now()
 	if err := w.Flush(); err != nil {
 		return &connError{err}

@@ -47,6 +47,10 @@ func TestInProgress(t *testing.T) {
 			t.Errorf("%s: nothing was said", cmd)
 		}
 	}
+	c.send("a]b SEARCH SUBJECT 17\r\n")
+	if lines, _ := c.until("a]b"); !strings.HasPrefix(lines[0], "* OK [INPROGRESS (NIL ") {
+		t.Errorf("a tag with a bracket: %q", lines)
+	}
 	for _, cmd := range []string{"SEARCH ALL", "SEARCH 1:3 SUBJECT 17", "SORT (SUBJECT) UTF-8 1:5"} {
 		if l := c.ok(cmd); len(l) != 1 {
 			t.Errorf("%s: %q", cmd, l)

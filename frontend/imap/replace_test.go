@@ -41,7 +41,7 @@ func TestReplaceWhole(t *testing.T) {
 	}
 	// The client receives the outcome.
 	lines = append(lines, c.ok("NOOP")...)
-	if len(lines) < 2 || lines[0] != "* 1 EXPUNGE" || lines[1] != "* 1 EXISTS" {
+	if len(lines) < 3 || lines[0] != "* 1 EXPUNGE" || lines[1] != "* 0 RECENT" || lines[2] != "* 1 EXISTS" {
 		t.Errorf("%q", lines)
 	}
 }

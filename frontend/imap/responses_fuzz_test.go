@@ -18,97 +18,6 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// checkEnvelope holds an envelope against the grammar of RFC 9051 section 9.
-func checkEnvelope(n *datum) error {
-	if n.kind != datumList || len(n.kids) != 10 {
-		return fmt.Errorf("%d fields", len(n.kids))
-	}
-	for i, k := range n.kids {
-		if i < 2 || i > 7 {
-			if k.kind != datumNil && k.kind != datumString {
-				return fmt.Errorf("field %d is no nstring", i)
-			}
-			continue
-		}
-		if k.kind == datumNil {
-			continue
-		}
-		if k.kind != datumList || len(k.kids) == 0 {
-			return fmt.Errorf("field %d is no list of addresses", i)
-		}
-		for _, a := range k.kids {
-			if a.kind != datumList || len(a.kids) != 4 {
-				return fmt.Errorf("field %d has no address", i)
-			}
-			for _, s := range a.kids {
-				if s.kind != datumNil && s.kind != datumString {
-					return fmt.Errorf("field %d has an address of %s", i, s)
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// checkBody holds a BODYSTRUCTURE, or, if not extended, a BODY, against the
-// grammar.
-func checkBody(n *datum, extended bool) error {
-	if n.kind != datumList || len(n.kids) == 0 {
-		return fmt.Errorf("no body: %s", n)
-	}
-	parts, names, values := fieldsOf(n)
-	basic := slices.Index(names, "md5")
-	if len(parts) > 0 {
-		basic = 1
-	}
-	if want := map[bool]int{true: len(names), false: basic}[extended]; len(values) != want {
-		return fmt.Errorf("%d fields, not %d", len(values), want)
-	}
-	for _, p := range parts {
-		if err := checkBody(p, extended); err != nil {
-			return err
-		}
-	}
-	params := func(v *datum) bool {
-		if v.kind == datumNil {
-			return true
-		}
-		return v.kind == datumList && len(v.kids) > 0 && len(v.kids)%2 == 0 && !slices.ContainsFunc(v.kids, func(k *datum) bool { return k.kind != datumString })
-	}
-	for i, v := range values {
-		ok := false
-		switch names[i] {
-		case "type", "subtype", "encoding":
-			ok = v.kind == datumString
-		case "octets", "lines":
-			_, err := strconv.ParseUint(v.text, 10, 32)
-			ok = v.kind == datumAtom && err == nil
-		case "parameters":
-			ok = params(v)
-		case "disposition":
-			ok = v.kind == datumNil || v.kind == datumList && len(v.kids) == 2 && v.kids[0].kind == datumString && params(v.kids[1])
-		case "language":
-			ok = v.kind == datumNil || v.kind == datumString || v.kind == datumList && len(v.kids) > 0 && !slices.ContainsFunc(v.kids, func(k *datum) bool { return k.kind != datumString })
-		case "envelope":
-			if err := checkEnvelope(v); err != nil {
-				return err
-			}
-			ok = true
-		case "body":
-			if err := checkBody(v, extended); err != nil {
-				return err
-			}
-			ok = true
-		default:
-			ok = v.kind == datumNil || v.kind == datumString
-		}
-		if !ok {
-			return fmt.Errorf("%s is %s", names[i], v)
-		}
-	}
-	return nil
-}
-
 func hostileSeeds(f *testing.F, n int) {
 	g := newHostile(20)
 	for range n {
@@ -130,36 +39,32 @@ func FuzzStructure(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, utf8ok := range []bool{false, true} {
-			for _, x := range []*message.Index{x, y} {
-				var e message.Envelope
-				if x.Envelope(&e) {
-					r := strictReader{s: string(message.AppendEnvelope(nil, &e, utf8ok)), utf8: utf8ok}
-					n := r.value()
-					if r.err != nil || r.s != "" {
-						t.Fatalf("%v, left %q", r.err, r.s)
-					}
-					if err := checkEnvelope(n); err != nil {
-						t.Fatal(err)
-					}
-				}
-				for _, extended := range []bool{false, true} {
-					out, ok := x.AppendBodyStructure(nil, extended, utf8ok)
-					if !ok {
-						continue
-					}
-					r := strictReader{s: string(out), utf8: utf8ok}
-					n := r.value()
-					if r.err != nil || r.s != "" {
-						t.Fatalf("%v, left %q", r.err, r.s)
-					}
-					if err := checkBody(n, extended); err != nil {
-						t.Fatalf("%v in %q", err, out)
-					}
-				}
-			}
+		for _, enabled := range []string{"", "UTF8=ACCEPT", "IMAP4rev2"} {
+			checkIndexGrammar(t, x, enabled)
+			checkIndexGrammar(t, y, enabled)
 		}
 	})
+}
+
+// checkIndexGrammar checks the items that an index gives a session with one enabled capability.
+func checkIndexGrammar(t *testing.T, x *message.Index, enabled string) {
+	grammar := responseChecker{enabled: []string{enabled}}
+	checkItem := func(name string, value []byte) {
+		if err := grammar.checkResponse(fmt.Sprintf("* 1 FETCH (%s %s)", name, value)); err != nil {
+			t.Fatalf("%v in %q", err, value)
+		}
+	}
+	form := message.StructureForm{UTF8: enabled != "", Rev2: enabled == "IMAP4rev2"}
+	var e message.Envelope
+	if x.Envelope(&e) {
+		checkItem("ENVELOPE", message.AppendEnvelope(nil, &e, form.UTF8))
+	}
+	for _, name := range []string{"BODY", "BODYSTRUCTURE"} {
+		form.Extended = name == "BODYSTRUCTURE"
+		if value, ok := x.AppendBodyStructure(nil, form); ok {
+			checkItem(name, value)
+		}
+	}
 }
 
 // FuzzFetched checks that the responses for any stored message are consistent, and
@@ -203,16 +108,9 @@ func FuzzFetched(f *testing.F) {
 			}
 			return n
 		}
-		if err := checkEnvelope(item(0, "ENVELOPE")); err != nil {
-			t.Fatal(err)
-		}
+		item(0, "ENVELOPE")
 		structure := item(1, "BODYSTRUCTURE")
-		if err := checkBody(structure, true); err != nil {
-			t.Fatal(err)
-		}
-		if err := checkBody(item(2, "BODY"), false); err != nil {
-			t.Fatal(err)
-		}
+		item(2, "BODY")
 		whole := item(4, "BODY[]").text
 		if whole != strings.ReplaceAll(string(raw), "\x00", "\x80") || item(3, "RFC822.SIZE").text != strconv.Itoa(len(raw)) || item(5, "BODY[HEADER]").text+item(6, "BODY[TEXT]").text != whole {
 			t.Fatal("the message is not what came, or its pieces not it")

@@ -138,6 +138,9 @@ type client struct {
 	n    int
 
 	extraWait time.Duration // for each response, beyond clientWait
+
+	grammar responseChecker
+	foreign bool // the server is not ours, so its grammar is not checked
 }
 
 // clientWait is shorter than the server's periodic checks, so that none of them can stand in for a
@@ -173,6 +176,7 @@ func (k *kit) login(user string) *client {
 
 func (c *client) send(s string) {
 	c.t.Helper()
+	c.grammar.recordInput(s)
 	if err := c.conn.SetWriteDeadline(time.Now().Add(clientWait)); err != nil {
 		c.t.Fatal(err)
 	}
@@ -183,8 +187,19 @@ func (c *client) send(s string) {
 
 var errGone = errors.New("closed")
 
-// read returns one response, literals included.
+// read returns one response, literals included. One that breaks the grammar fails the test.
 func (c *client) read() (string, error) {
+	response, err := c.readUnchecked()
+	if err != nil || c.foreign {
+		return response, err
+	}
+	if err := c.grammar.checkResponse(response); err != nil {
+		c.t.Errorf("response breaks the grammar: %v in %.500q", err, response)
+	}
+	return response, nil
+}
+
+func (c *client) readUnchecked() (string, error) {
 	if err := c.conn.SetReadDeadline(time.Now().Add(clientWait + c.extraWait)); err != nil {
 		return "", err
 	}
@@ -362,7 +377,14 @@ func runStory(t *testing.T, in string) string {
 		c := clients[name]
 		if c == nil {
 			c = k.dial()
+			afterExpunge := false
 			c.log = func(line string) {
+				// Whether an expunged message was \Recent differs from run to run.
+				isVolatile := afterExpunge && strings.HasSuffix(line, " RECENT")
+				afterExpunge = strings.HasSuffix(line, " EXPUNGE") || strings.HasPrefix(line, "* VANISHED ")
+				if isVolatile {
+					return
+				}
 				if m := toldValidity.FindStringSubmatch(line); m != nil {
 					validity = m[1]
 				}

@@ -47,7 +47,7 @@ func TestAnswersFromSummary(t *testing.T) {
 		}
 	}
 	for i, line := range c.ok("FETCH 1:* BODYSTRUCTURE")[:len(letters)] {
-		out, _ := message.Parse([]byte(letters[i])).AppendBodyStructure(nil, true, false)
+		out, _ := message.Parse([]byte(letters[i])).AppendBodyStructure(nil, message.StructureForm{Extended: true})
 		if want := fmt.Sprintf("* %d FETCH (BODYSTRUCTURE %s)", i+1, out); line != want {
 			t.Errorf("message %d: %.300q, want %.300q", i+1, line, want)
 		}

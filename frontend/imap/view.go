@@ -49,6 +49,8 @@ type view struct {
 	ownUpTo mailstore.ModSeq
 	// saidFlags is set if unsolicited flags were sent since the last tagged response.
 	saidFlags bool
+	// sentFlags holds the flags that the FETCH commands of the current pipeline have sent with \Seen.
+	sentFlags map[mailstore.UID]sentFlags
 	// keywords are those in the FLAGS response, sorted.
 	keywords []string
 	// recentFrom is the first UID that is \Recent in this session (RFC 3501
@@ -240,7 +242,7 @@ func (s *clientSession) reportChangedFlags(changed []mailstore.Message, o *annou
 		}
 		isSilent := len(silent) > 0 && silent[0] == m.UID && m.ModSeq <= o.silentTo
 		seq := cur.seq(m.UID)
-		if seq == 0 || b.isGone(m.UID) || (isSilent && !s.condStore) {
+		if seq == 0 || b.isGone(m.UID) || (isSilent && !s.condStore) || s.hasSentFlags(m) {
 			continue
 		}
 		for len(own) > 0 && own[0] < m.UID {
@@ -417,13 +419,19 @@ func (s *clientSession) reportGone() {
 			s.w.UntaggedNum(b.list.seq(u), "EXPUNGE").CRLF()
 		}
 	}
+	recent := b.countRecent()
 	b.list.remove(b.gone)
 	b.gone = nil
+	if !s.rev2 && b.countRecent() != recent {
+		// KMail 26.08 fetches new mail only if EXISTS or RECENT differs from the last such response.
+		s.w.UntaggedNum(b.countRecent(), "RECENT").CRLF()
+	}
 }
 
 // reportFlags writes a FETCH response with the flags of a message. With modseq
 // alone the flags are left out (RFC 7162 section 3.1.3 on .SILENT).
 func (s *clientSession) reportFlags(seq uint32, m *mailstore.Message, uid, modseqOnly bool) {
+	delete(s.box.sentFlags, m.UID)
 	out := s.beginFetch(s.w.Buf(), seq, m.UID)
 	if uid && !s.uidonly {
 		out = append(out, "UID "...)
@@ -432,7 +440,7 @@ func (s *clientSession) reportFlags(seq uint32, m *mailstore.Message, uid, modse
 	}
 	if !modseqOnly {
 		out = append(out, "FLAGS ("...)
-		out = s.appendFlags(out, m)
+		out = s.appendFlags(out, m.Flags, m)
 		out = append(out, ')')
 		s.box.saidFlags = true
 	}
@@ -472,10 +480,10 @@ var flagTexts = func() (t [mailstore.AllFlags + 1]string) {
 	return t
 }()
 
-// appendFlags appends the flags of a message without parentheses.
-func (s *clientSession) appendFlags(out []byte, m *mailstore.Message) []byte {
+// appendFlags appends system flags, and the keywords and \Recent of a message, without parentheses.
+func (s *clientSession) appendFlags(out []byte, flags mailstore.Flags, m *mailstore.Message) []byte {
 	n := len(out)
-	out = append(out, flagTexts[m.Flags&mailstore.AllFlags]...)
+	out = append(out, flagTexts[flags&mailstore.AllFlags]...)
 	for _, k := range m.Keywords {
 		if len(out) > n {
 			out = append(out, ' ')

@@ -288,6 +288,9 @@ func (p *addrParser) readAddress() {
 		p.i++
 		if !p.inGroup {
 			p.inGroup = true
+			if text == nil {
+				text = emptyNotNil // nil would mark the end of a group
+			}
 			p.out = append(p.out, Address{Mailbox: text})
 		}
 	case '<':

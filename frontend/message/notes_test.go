@@ -53,8 +53,8 @@ func TestNotesHaveLargeTree(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, _ := decoded.AppendBodyStructure(nil, true, false)
-		want, _ := parsed.AppendBodyStructure(nil, true, false)
+		got, _ := decoded.AppendBodyStructure(nil, StructureForm{Extended: true})
+		want, _ := parsed.AppendBodyStructure(nil, StructureForm{Extended: true})
 		if !bytes.Equal(got, want) {
 			t.Errorf("%s: got %.200q, want %.200q", name, got, want)
 		}
@@ -76,7 +76,7 @@ func FuzzNotes(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if _, ok := decoded.AppendBodyStructure(nil, true, false); !ok {
+		if _, ok := decoded.AppendBodyStructure(nil, StructureForm{Extended: true}); !ok {
 			t.Fatal("a tree without parts")
 		}
 	})

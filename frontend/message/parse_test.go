@@ -12,7 +12,7 @@ import (
 func crlf(s string) []byte { return []byte(strings.ReplaceAll(s, "\n", "\r\n")) }
 
 func structure(x *Index, extended bool) string {
-	b, _ := x.AppendBodyStructure(nil, extended, false)
+	b, _ := x.AppendBodyStructure(nil, StructureForm{Extended: extended, Rev2: true})
 	return string(b)
 }
 

@@ -2,6 +2,7 @@ package message
 
 import (
 	"bytes"
+	"slices"
 )
 
 // maxSubject bounds the subject that BaseSubject looks at, in bytes.
@@ -262,11 +263,16 @@ func newThread(id, refs, reply []byte) Thread {
 	if id, _, ok := nextMessageID(id); ok {
 		t.ID = id
 	}
-	t.References = MessageIDs(refs)
+	t.References = findValidIDs(refs)
 	if len(t.References) == 0 {
-		if id, _, ok := nextMessageID(reply); ok {
-			t.References = [][]byte{id}
-		}
+		ids := findValidIDs(reply)
+		t.References = ids[:min(len(ids), 1)]
 	}
 	return t
+}
+
+// findValidIDs is MessageIDs without the ids that lack an "@". Unrelated messages share texts such as
+// <yes> or <null>, and RFC 5256 section 3 links only valid ids.
+func findValidIDs(value []byte) [][]byte {
+	return slices.DeleteFunc(MessageIDs(value), func(id []byte) bool { return bytes.IndexByte(id, '@') < 0 })
 }

@@ -100,6 +100,8 @@ func TestMessageIDs(t *testing.T) {
 func TestThread(t *testing.T) {
 	for raw, want := range map[string]string{
 		"A: b\n\n": "{ []}",
+		"Message-ID: <m>\nReferences: <yes> <a@x>\n\n":                       "{m [a@x]}",
+		"References: <yes>\nIn-Reply-To: <yes> <c@x>\n\n":                    "{ [c@x]}",
 		"Message-ID: <m@x>\nReferences: <a@x> <b@x>\nIn-Reply-To: <c@x>\n\n": "{m@x [a@x b@x]}",
 		"Message-ID: <m@x>\nReferences:\nIn-Reply-To: <c@x> <d@x>\n\n":       "{m@x [c@x]}",
 	} {

@@ -134,7 +134,7 @@ func TestSummaryBounds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := y.AppendBodyStructure(nil, true, false); ok {
+	if _, ok := y.AppendBodyStructure(nil, StructureForm{Extended: true}); ok {
 		t.Error("a structure without a tree was given")
 	}
 	if sec, ok := y.Section(nil, Text); !ok || sec.Off != 45 {
@@ -337,7 +337,7 @@ func BenchmarkSummary(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			dst, _ = x.AppendBodyStructure(dst[:0], true, false)
+			dst, _ = x.AppendBodyStructure(dst[:0], StructureForm{Extended: true})
 		}
 	})
 	b.Run("Fields", func(b *testing.B) {

@@ -2,6 +2,7 @@ package message
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 	"unicode/utf8"
 )
@@ -120,14 +121,21 @@ func AppendEnvelope(dst []byte, e *Envelope, utf8ok bool) []byte {
 	return append(dst, ')')
 }
 
-// AppendBodyStructure appends BODYSTRUCTURE (extended) or BODY of the whole
+// StructureForm selects the syntax of a body structure.
+type StructureForm struct {
+	Extended bool // BODYSTRUCTURE instead of BODY
+	UTF8     bool // quoted strings may hold UTF-8
+	Rev2     bool // the grammar of RFC 9051 instead of RFC 3501
+}
+
+// AppendBodyStructure appends BODYSTRUCTURE or BODY of the whole
 // message in wire form. It reports false, and appends nothing, when the index
 // has no part tree.
-func (x *Index) AppendBodyStructure(dst []byte, extended, utf8ok bool) ([]byte, bool) {
+func (x *Index) AppendBodyStructure(dst []byte, form StructureForm) ([]byte, bool) {
 	if len(x.Parts) == 0 {
 		return dst, false
 	}
-	w := structureWriter{x: x, extended: extended, utf8ok: utf8ok, start: len(dst)}
+	w := structureWriter{StructureForm: form, x: x, start: len(dst)}
 	return w.writePart(dst, 0), true
 }
 
@@ -136,10 +144,10 @@ func (x *Index) AppendBodyStructure(dst []byte, extended, utf8ok bool) ([]byte, 
 const maxStructure = 8 << 20
 
 type structureWriter struct {
-	start            int // of the structure in the output
-	x                *Index
-	extended, utf8ok bool
-	envelope         Envelope
+	StructureForm
+	start    int // of the structure in the output
+	x        *Index
+	envelope Envelope
 }
 
 // writePart writes one part; the tree is at most MaxDepth deep.
@@ -151,21 +159,21 @@ func (w *structureWriter) writePart(dst []byte, i int) []byte {
 			dst = w.writePart(dst, c)
 		}
 		dst = append(dst, ' ')
-		dst = AppendString(dst, p.Subtype, w.utf8ok)
-		if w.extended {
+		dst = AppendString(dst, p.Subtype, w.UTF8)
+		if w.Extended {
 			dst = append(dst, ' ')
 			dst = w.appendParams(dst, p.Params, false)
 		}
 	} else {
 		dst = w.appendSinglePart(dst, i)
 	}
-	if w.extended {
+	if w.Extended {
 		dst = append(dst, ' ')
 		if p.Disposition == nil {
 			dst = append(dst, "NIL"...)
 		} else {
 			dst = append(dst, '(')
-			dst = AppendString(dst, p.Disposition, w.utf8ok)
+			dst = AppendString(dst, p.Disposition, w.UTF8)
 			dst = append(dst, ' ')
 			dst = w.appendParams(dst, p.DispositionParams, false)
 			dst = append(dst, ')')
@@ -173,7 +181,7 @@ func (w *structureWriter) writePart(dst []byte, i int) []byte {
 		dst = append(dst, ' ')
 		dst = w.appendLanguage(dst, p.Language)
 		dst = append(dst, ' ')
-		dst = AppendNString(dst, p.Location, w.utf8ok)
+		dst = AppendNString(dst, p.Location, w.UTF8)
 	}
 	return append(dst, ')')
 }
@@ -181,23 +189,33 @@ func (w *structureWriter) writePart(dst []byte, i int) []byte {
 // appendSinglePart appends the fields of part i, which is no multipart, up to its MD5.
 func (w *structureWriter) appendSinglePart(dst []byte, i int) []byte {
 	p := &w.x.Parts[i]
-	dst = AppendString(dst, p.Type, w.utf8ok)
+	if !w.Rev2 && p.Is("message", "delivery-status") {
+		// After a literal among the basic fields of this type, libetpan 1.9.4 fails the whole FETCH.
+		p = avoidLiterals(*p)
+	}
+	dst = AppendString(dst, p.Type, w.UTF8)
 	dst = append(dst, ' ')
-	dst = AppendString(dst, p.Subtype, w.utf8ok)
+	subtype := p.Subtype
+	if !w.Rev2 && p.Is("message", "global") {
+		// RFC 3501 allows an envelope and inner parts only for message/rfc822. A basic part would fit
+		// too, but go-imap's client cannot read that, and the inner parts would lose their numbers.
+		subtype = typeRFC822
+	}
+	dst = AppendString(dst, subtype, w.UTF8)
 	dst = append(dst, ' ')
 	// RFC 2046 section 4.1.2: text without a charset is us-ascii.
 	text := equalFold(p.Type, "text")
 	_, charset := p.Param("charset")
 	dst = w.appendParams(dst, p.Params, text && !charset)
 	dst = append(dst, ' ')
-	dst = AppendNString(dst, p.ID, w.utf8ok)
+	dst = AppendNString(dst, p.ID, w.UTF8)
 	dst = append(dst, ' ')
-	dst = AppendNString(dst, p.Description, w.utf8ok)
+	dst = AppendNString(dst, p.Description, w.UTF8)
 	dst = append(dst, ' ')
 	if p.Encoding == nil {
 		dst = append(dst, `"7bit"`...)
 	} else {
-		dst = AppendString(dst, p.Encoding, w.utf8ok)
+		dst = AppendString(dst, p.Encoding, w.UTF8)
 	}
 	dst = append(dst, ' ')
 	dst = strconv.AppendInt(dst, int64(p.Body.Len), 10)
@@ -208,7 +226,7 @@ func (w *structureWriter) appendSinglePart(dst []byte, i int) []byte {
 		} else {
 			w.envelope.Reset()
 		}
-		dst = AppendEnvelope(dst, &w.envelope, w.utf8ok)
+		dst = AppendEnvelope(dst, &w.envelope, w.UTF8)
 		dst = append(dst, ' ')
 		dst = w.writePart(dst, p.Child)
 	}
@@ -216,11 +234,32 @@ func (w *structureWriter) appendSinglePart(dst []byte, i int) []byte {
 		dst = append(dst, ' ')
 		dst = strconv.AppendInt(dst, int64(p.Lines), 10)
 	}
-	if w.extended {
+	if w.Extended {
 		dst = append(dst, ' ')
-		dst = AppendNString(dst, p.MD5, w.utf8ok)
+		dst = AppendNString(dst, p.MD5, w.UTF8)
 	}
 	return dst
+}
+
+// avoidLiterals returns a part whose parameters, id, description and encoding fit in quoted strings.
+func avoidLiterals(p Part) *Part {
+	var params []Param
+	for _, param := range joinParams(p.Params) {
+		if bytes.Equal(param.Name, makeQuotable(param.Name)) {
+			params = append(params, Param{Name: param.Name, Value: makeQuotable(param.Value)})
+		}
+	}
+	p.Params = params
+	p.ID = makeQuotable(p.ID)
+	p.Description = makeQuotable(p.Description)
+	p.Encoding = makeQuotable(p.Encoding)
+	return &p
+}
+
+// makeQuotable returns a copy of at most maxQuoted bytes, without those that need a literal.
+func makeQuotable(s []byte) []byte {
+	s = bytes.Clone(s[:min(len(s), maxQuoted)])
+	return slices.DeleteFunc(s, func(c byte) bool { return !quotable[c] && c != '"' && c != '\\' })
 }
 
 // appendParams appends a list of parameters. If ascii is set, it adds the default charset.
@@ -232,9 +271,9 @@ func (w *structureWriter) appendParams(dst []byte, params []Param, ascii bool) [
 	sep := byte('(')
 	for _, p := range params {
 		dst = append(dst, sep)
-		dst = AppendString(dst, p.Name, w.utf8ok)
+		dst = AppendString(dst, p.Name, w.UTF8)
 		dst = append(dst, ' ')
-		dst = AppendString(dst, p.Value, w.utf8ok)
+		dst = AppendString(dst, p.Value, w.UTF8)
 		sep = ' '
 	}
 	if ascii {
@@ -251,7 +290,7 @@ func (w *structureWriter) appendLanguage(dst []byte, tags [][]byte) []byte {
 	sep := byte('(')
 	for _, t := range tags {
 		dst = append(dst, sep)
-		dst = AppendString(dst, t, w.utf8ok)
+		dst = AppendString(dst, t, w.UTF8)
 		sep = ' '
 	}
 	return append(dst, ')')

@@ -157,10 +157,10 @@ func (r *appendReader) readUTF8Data() *Literal {
 	s := r.s
 	s.Atom()
 	s.SP()
-	s.Need('(')
+	s.openList()
 	l := r.readLiteral()
 	if r.shouldContinue() {
-		s.Need(')')
+		s.closeList()
 	}
 	return l
 }
@@ -169,7 +169,7 @@ func (r *appendReader) readUTF8Data() *Literal {
 func (r *appendReader) readCatenateParts() []CatPart {
 	s := r.s
 	parts := []CatPart{}
-	s.Need('(')
+	s.openList()
 	for r.shouldContinue() {
 		var p CatPart
 		switch s.PeekWord() {
@@ -197,10 +197,10 @@ func (r *appendReader) readCatenateParts() []CatPart {
 		if len(parts) > maxParts {
 			s.Fail("too many parts")
 		}
-		if !r.shouldContinue() || s.Take(')') {
+		if r.shouldContinue() && !s.takeSeparator() {
+			s.closeList()
 			break
 		}
-		s.SP()
 	}
 	return parts
 }

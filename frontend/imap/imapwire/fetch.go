@@ -196,7 +196,7 @@ func (f *Fetch) readItem(s *Scanner) {
 // follows holds modifiers of FETCH.
 func (s *Scanner) readPreviewModifiers() FetchItem {
 	at := s.pos
-	if !s.Take(' ') || !s.Take('(') || s.PeekWord() != "LAZY" {
+	if !s.Take(' ') || !s.takeOpening() || s.PeekWord() != "LAZY" {
 		if s.ok() {
 			s.pos = at
 		}

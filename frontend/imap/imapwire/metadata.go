@@ -31,7 +31,7 @@ func (s *Scanner) GetMetadata() (g GetMetadata) {
 	s.SP()
 	if !options && s.Peek('(') {
 		at := s.pos
-		s.pos++
+		s.openList()
 		w := s.PeekWord()
 		s.pos = at
 		if w == "MAXSIZE" || w == "DEPTH" {

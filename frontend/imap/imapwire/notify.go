@@ -105,7 +105,7 @@ var notifyFilters = map[string]NotifyFilter{
 }
 
 func (s *Scanner) readNotifyGroup(n *Notify) (g NotifyGroup) {
-	s.Need('(')
+	s.openList()
 	g.Filter = notifyFilters[s.Word()]
 	switch g.Filter {
 	case 0:
@@ -119,7 +119,7 @@ func (s *Scanner) readNotifyGroup(n *Notify) (g NotifyGroup) {
 	} else if s.Word() != "NONE" {
 		s.Fail("expected events or NONE")
 	}
-	s.Need(')')
+	s.closeList()
 	return g
 }
 

@@ -84,7 +84,10 @@ func (s *Scanner) SP() {
 		s.Fail("expected a space")
 		return
 	}
-	// Some clients send two.
+	s.skipSpaces() // some clients send two
+}
+
+func (s *Scanner) skipSpaces() {
 	for s.Peek(' ') {
 		s.pos++
 	}
@@ -92,9 +95,7 @@ func (s *Scanner) SP() {
 
 // End makes sure that nothing is left.
 func (s *Scanner) End() error {
-	for s.Peek(' ') { // trailing spaces are harmless and seen in the wild
-		s.pos++
-	}
+	s.skipSpaces() // trailing spaces are harmless and seen in the wild
 	if s.ok() && (!s.AtEnd() || s.lit != len(s.f.Literals)) {
 		s.Fail("unexpected text at the end")
 	}
@@ -112,10 +113,41 @@ func (s *Scanner) enterNesting() bool {
 
 func (s *Scanner) leaveNesting() { s.depth-- }
 
+// takeOpening consumes "(" if it comes next. The grammar allows no spaces inside parentheses, as in
+// "( a b )", but Dovecot accepts them.
+func (s *Scanner) takeOpening() bool {
+	if !s.Take('(') {
+		return false
+	}
+	s.skipSpaces()
+	return true
+}
+
+// openList consumes "(" and the spaces behind it, or fails.
+func (s *Scanner) openList() {
+	s.Need('(')
+	s.skipSpaces()
+}
+
+// closeList consumes ")" and the spaces before it, or fails.
+func (s *Scanner) closeList() {
+	s.skipSpaces()
+	s.Need(')')
+}
+
+// takeSeparator consumes the spaces behind an element of a list, and reports whether another follows.
+func (s *Scanner) takeSeparator() bool {
+	if !s.Peek(' ') {
+		return false
+	}
+	s.skipSpaces()
+	return !s.Peek(')')
+}
+
 // List reads a parenthesized list and calls item for each element. An empty
 // list is allowed.
 func (s *Scanner) List(item func()) {
-	s.Need('(')
+	s.openList()
 	if !s.enterNesting() {
 		return
 	}

@@ -317,15 +317,9 @@ func (s *Scanner) readSearchKey(q *Search) SearchKey {
 		s.Fail("too many search keys")
 		return SearchKey{}
 	}
-	if s.Take('(') {
-		k := s.readSearchKeys(q, func() bool {
-			if !s.Peek(' ') {
-				return false
-			}
-			s.SP()
-			return !s.Peek(')')
-		})
-		s.Need(')')
+	if s.takeOpening() {
+		k := s.readSearchKeys(q, s.takeSeparator)
+		s.closeList()
 		return k
 	}
 	if c := s.peek(); (c >= '0' && c <= '9') || c == '*' || c == '$' {

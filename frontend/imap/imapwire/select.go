@@ -50,36 +50,34 @@ func (s *Scanner) Select() (sel Select) {
 
 func (s *Scanner) readQResync() *QResync {
 	q := new(QResync)
-	s.Need('(')
+	s.openList()
 	q.UIDValidity = s.NZNumber()
 	s.SP()
 	q.ModSeq = s.Number64()
 	if q.ModSeq == 0 {
 		s.Fail("modification sequence must not be zero")
 	}
-	if s.Peek(' ') {
-		s.SP()
+	if s.takeSeparator() {
 		if !s.Peek('(') {
 			q.Known = NumSet{Ranges: s.readPlainSet()}.Resolve(0)
-			if s.Peek(' ') {
-				s.SP()
+			if s.takeSeparator() {
 				s.readSequenceMatch(q)
 			}
 		} else {
 			s.readSequenceMatch(q)
 		}
 	}
-	s.Need(')')
+	s.closeList()
 	return q
 }
 
 // readSequenceMatch reads message sequence match data (RFC 7162 section 3.2.5.2).
 func (s *Scanner) readSequenceMatch(q *QResync) {
-	s.Need('(')
+	s.openList()
 	q.MatchSeqs = s.readPlainSet()
 	s.SP()
 	q.MatchUIDs = s.readPlainSet()
-	s.Need(')')
+	s.closeList()
 	seqs, seqsAscend := isAscending(q.MatchSeqs)
 	uids, uidsAscend := isAscending(q.MatchUIDs)
 	if !seqsAscend || !uidsAscend {

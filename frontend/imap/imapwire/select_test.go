@@ -21,6 +21,8 @@ func TestSelectArgs(t *testing.T) {
 		"x ()":                  "x false",
 		"x (CONDSTORE)":         "x true",
 		"x (QRESYNC (1 2))":     "x false 1 2 [] [] []",
+		"x (QRESYNC (1 2 ))":    "x false 1 2 [] [] []",
+		"x (QRESYNC (1 2 1 ))":  "x false 1 2 [{1 1}] [] []",
 		"x (qresync (1 2))":     "x false 1 2 [] [] []",
 		"x (QRESYNC (1 2 3))":   "x false 1 2 [{3 3}] [] []",
 		"x (QRESYNC (1 2 7:3))": "x false 1 2 [{3 7}] [] []",
@@ -39,8 +41,8 @@ func TestSelectArgs(t *testing.T) {
 	for _, in := range []string{
 		"x (QRESYNC)", "x (QRESYNC )", "x (QRESYNC 1 2)", "x (QRESYNC ())", "x (QRESYNC (1))", "x (QRESYNC (1 ))", "x (QRESYNC (1 2)", "x (QRESYNC (1 2",
 		"x (QRESYNC (0 2))", "x (QRESYNC (1 0))", "x (QRESYNC (a 2))", "x (QRESYNC (1 a))", "x (QRESYNC (4294967296 2))", "x (QRESYNC (1 9223372036854775808))",
-		"x (QRESYNC (-1 2))", "x (QRESYNC (1 2 ))", "x (QRESYNC (1 2 *))", "x (QRESYNC (1 2 1:*))", "x (QRESYNC (1 2 $))", "x (QRESYNC (1 2 0))", "x (QRESYNC (1 2 1:2:3))",
-		"x (QRESYNC (1 2 1,))", "x (QRESYNC (1 2 1 ))", "x (QRESYNC (1 2 1 2))", "x (QRESYNC (1 2 1 ()))", "x (QRESYNC (1 2 (1)))", "x (QRESYNC (1 2 (1 )))", "x (QRESYNC (1 2 (* 1)))",
+		"x (QRESYNC (-1 2))", "x (QRESYNC (1 2 *))", "x (QRESYNC (1 2 1:*))", "x (QRESYNC (1 2 $))", "x (QRESYNC (1 2 0))", "x (QRESYNC (1 2 1:2:3))",
+		"x (QRESYNC (1 2 1,))", "x (QRESYNC (1 2 1 2))", "x (QRESYNC (1 2 1 ()))", "x (QRESYNC (1 2 (1)))", "x (QRESYNC (1 2 (1 )))", "x (QRESYNC (1 2 (* 1)))",
 		"x (QRESYNC (1 2 (1 *)))", "x (QRESYNC (1 2 (1:2 1)))", "x (QRESYNC (1 2 (2,1 3,4)))", "x (QRESYNC (1 2 (1,2 4,3)))", "x (QRESYNC (1 2 (2:1 3:4)))", "x (QRESYNC (1 2 (1,1 3,4)))",
 		"x (QRESYNC (1 2 (1 2) 3))", "x (QRESYNC (1 2 3 (1 2) 4))", "x (QRESYNC (1 2 (1 2)(3 4)))", "x (QRESYNC (1 2) QRESYNC (1 2))", "x (QRESYNC(1 2))", "x QRESYNC (1 2)", "x (CONDSTORE", "x (QRESYNC (1 2))x",
 	} {

@@ -221,14 +221,17 @@ func (w *Writer) DateTime(t time.Time) *Writer {
 // Text writes the human part of a response and ends it.
 func (w *Writer) Text(s string) {
 	b := w.Buf()
-	for i := range len(s) {
-		// RFC 9051 section 9: TEXT-CHAR has no line ends. An empty text is
-		// not allowed.
-		if c := s[i]; c != '\r' && c != '\n' && c != 0 {
-			b = append(b, c)
+	start := len(b)
+	for _, c := range s {
+		// RFC 3501 section 9: a text is ASCII without line ends, and is not empty.
+		switch {
+		case c >= utf8.RuneSelf:
+			b = append(b, '?')
+		case c != '\r' && c != '\n' && c != 0:
+			b = append(b, byte(c))
 		}
 	}
-	if s == "" {
+	if len(b) == start {
 		b = append(b, '-')
 	}
 	w.SetBuf(append(b, '\r', '\n'))

@@ -255,10 +255,9 @@ B< k7 OK STORE completed
 B> k8 STORE 1 +FLAGS (\Deleted)
 B< k8 NO [NOPERM] Not permitted
 B> k9 FETCH 1 BODY[TEXT]
-B< * 1 FETCH (BODY[TEXT] {13}
+B< * 1 FETCH (FLAGS (\Seen) BODY[TEXT] {13}
 B| First line.
 B| )
-B< * 1 FETCH (UID 1 FLAGS (\Seen))
 B< k9 OK FETCH completed
 A> l1 SELECT Team
 A< * 1 EXISTS

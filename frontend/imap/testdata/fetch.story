@@ -241,12 +241,10 @@ A> e4 FETCH 2 FLAGS
 A< * 2 FETCH (FLAGS ())
 A< e4 OK FETCH completed
 A> e5 FETCH 2:3 BODY[TEXT]<0.5>
-A< * 2 FETCH (BODY[TEXT]<0> {5}
+A< * 2 FETCH (UID 2 FLAGS (\Seen) MODSEQ (5) BODY[TEXT]<0> {5}
 A| pream)
-A< * 3 FETCH (BODY[TEXT]<0> {5}
+A< * 3 FETCH (UID 3 FLAGS (\Seen) MODSEQ (5) BODY[TEXT]<0> {5}
 A| nothi)
-A< * 2 FETCH (UID 2 FLAGS (\Seen) MODSEQ (5))
-A< * 3 FETCH (UID 3 FLAGS (\Seen) MODSEQ (5))
 A< e5 OK FETCH completed
 A> e6 UID FETCH 1:3 FLAGS
 A< * 1 FETCH (UID 1 FLAGS (\Seen))

@@ -45,10 +45,11 @@ A< b5 NO [UNAVAILABLE] Not available at this time, try again
 A> b6 COPY 1 Trash
 A< b6 NO [UNAVAILABLE] Not available at this time, try again
 A> b7 FETCH 1 BODY[TEXT]
-A< * 1 FETCH (BODY[TEXT] {3}
+A< * 1 FETCH (FLAGS (\Seen) BODY[TEXT] {3}
 A| x
 A| )
 A< * NO [UNAVAILABLE] \Seen could not be stored at this time
+A< * 1 FETCH (UID 1 FLAGS ())
 A< b7 OK FETCH completed
 A> b8 FETCH 1 FLAGS
 A< * 1 FETCH (FLAGS ())
