@@ -11,7 +11,7 @@ local function read_header(task, name)
 end
 
 -- A lesson may have this many words. rspamd keeps at most about 1,200 of each part, so that suffices
--- for a text and its HTML form. Each word costs up to four keys in Redis.
+-- for a text and its HTML form. Each word costs a key in Redis.
 local max_lesson_words = 2500
 
 local function is_too_long(task)
