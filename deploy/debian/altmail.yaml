@@ -17,14 +17,22 @@ description: |-
 depends:
   - ca-certificates
   - systemd | systemd-sysusers
-# DANE needs a validating resolver on loopback.
+# DANE needs a validating resolver on loopback. The spam filter is rspamd with Redis.
 recommends:
   - unbound | knot-resolver | pdns-recursor | bind9
+  - rspamd
+  - redis-server
 suggests:
   - age
   - altmail-sendmail
 contents:
   - {src: "${TREE}/usr", dst: /usr, type: tree, expand: true}
+deb:
+  triggers:
+    # Their packages restart only their own units.
+    interest_noawait:
+      - /usr/bin/rspamd
+      - /usr/bin/redis-server
 scripts:
   postinstall: deploy/debian/postinst
   preremove: deploy/debian/prerm
