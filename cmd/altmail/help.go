@@ -30,7 +30,7 @@ Protect the data                        Send and receive mail
   key         encryption keys             trace        follow a message
   check       find and repair damage      queue        outgoing mail
   audit       who did what                route        relay or rate by domain
-                                          sendmail     send from this host
+  filter      keep spam out               sendmail     send from this host
 
 Exit codes: 0 done, 1 failed, 3 partly, 64 usage, 65 bad data, 67 no account,
 69 no quorum or unreachable, 75 try again, 77 not allowed, 78 bad configuration

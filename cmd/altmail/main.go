@@ -36,6 +36,7 @@ type cli struct {
 	Trace   traceCmd   `cmd:"" help:"Show what happened to a message, at any node."`
 	Queue   queueCmd   `cmd:"" help:"List and control the mail on its way to the outside."`
 	Route   routeCmd   `cmd:"" help:"Choose the node, relay, rate or TLS exception for a destination."`
+	Filter  filterCmd  `cmd:"" help:"Set up the spam filter."`
 	Sieve   sieveCmd   `cmd:"" help:"Manage the rules that sort an account's incoming mail."`
 	Session sessionCmd `cmd:"" help:"List and end the connections of mail clients."`
 	Backup  backupCmd  `cmd:"" help:"Grant, pull, verify and restore backups."`

@@ -93,7 +93,7 @@ var (
 		Code:     "junk_filter_missing",
 		Severity: condition.Note,
 		Meaning:  "Neither rspamd nor a milter is set, so most spam reaches INBOX.",
-		Remedy:   "Run `altmail filter setup` on each node.",
+		Remedy:   "Run `altmail filter setup`.",
 	})
 	trainingOff = condition.Define(condition.Kind{
 		Code:     "junk_training_off",

@@ -162,7 +162,7 @@ func (n *Node) newTrainer(c controller) *junk.Trainer {
 func listFilterNotes(c config.Junk) []condition.Condition {
 	if c.Rspamd == "" && len(c.Milters) == 0 {
 		return []condition.Condition{filterMissing.New("",
-			"there is no spam filter, so most spam reaches INBOX; run on each node: altmail filter setup")}
+			"there is no spam filter, so most spam reaches INBOX; run: altmail filter setup")}
 	}
 	if c.Rspamd != "" && c.RspamdController == "" {
 		return []condition.Condition{trainingOff.New("",
@@ -214,7 +214,7 @@ func (n *Node) junkWarnings() (out []condition.Condition) {
 	for _, h := range s.Filters {
 		if h.Failing {
 			out = append(out, kind.New(h.Name,
-				"its %s does not answer, so incoming mail is %s; start the filter, or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
+				"its %s does not answer, so incoming mail is %s; start the filter (for ours, run altmail filter setup there), or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
 		}
 	}
 	for _, h := range s.Blocklists {

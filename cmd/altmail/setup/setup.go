@@ -1,5 +1,5 @@
 // Package setup turns a host into a node of a provider: it writes the node's file, creates or
-// joins the cluster, starts the service and checks the host.
+// joins the cluster, starts the service and the spam filter, and checks the host.
 //
 // Nothing is changed until all input is known to be valid. Every step is skipped if its result
 // exists, so an interrupted or repeated run is harmless.
@@ -156,7 +156,8 @@ func isClusterOfToken(status *adminpb.ClusterStatusResponse, token *pki.Token) b
 }
 
 // configureCluster does the steps that need the running node: it sets up the provider, checks the
-// host unless that was done before founding the cluster, and creates tokens for the missing nodes.
+// host unless that was done before founding the cluster, sets up the spam filter, and creates tokens
+// for the missing nodes.
 func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) error {
 	current, err := s.fetchConfig(ctx)
 	if err != nil {
@@ -178,6 +179,7 @@ func (s *Setup) configureCluster(ctx context.Context, founding bool, nodes int) 
 			return err
 		}
 	}
+	s.prepareFilter(ctx, current.Junk, s.result.Postmaster != "")
 	s.result.Domain = current.Provider.Domain
 	if s.Join {
 		if s.Domain != "" && s.Domain != s.result.Domain {
