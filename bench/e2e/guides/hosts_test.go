@@ -79,6 +79,7 @@ func TestThreeHosts(t *testing.T) {
 	sections("Restore the whole cluster")
 	l.await("node1", "altmail queue release --reason restored; "+twoWork+"; altmail cluster open")
 	l.await("node2", readMail)
+	l.awaitCounter("node1", "altmail_junk_renewals_total", "> 0") // the restored settings name the filter
 
 	sections("Let the other nodes keep the unlock key")
 	l.await("node2", "systemctl stop altmail")

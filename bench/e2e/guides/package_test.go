@@ -29,8 +29,10 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	m.Run()
-	if err := os.RemoveAll(release.dir); err != nil {
-		fmt.Fprintln(os.Stderr, err)
+	for _, dir := range []string{release.dir, rspamdCache.dir} {
+		if err := os.RemoveAll(dir); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+		}
 	}
 }
 
@@ -129,7 +131,7 @@ func TestPackageLife(t *testing.T) {
 	)
 	check(installPackage+"; dpkg -s postfix; "+stopped, "altmail setup", "^Status: install ok installed")
 	check("stat -c '%n %U %a' /etc/altmail /var/lib/altmail; ls -A /etc/altmail | wc -l", "^/etc/altmail altmail 750\n/var/lib/altmail altmail 700\n0$")
-	check("systemd-analyze verify altmail.service altmail-backup.{service,timer}", `\A\z`)
+	check("systemd-analyze verify altmail.service altmail-backup.{service,timer} altmail-rspamd.{service,socket} altmail-redis.service", `\A\z`)
 	check("! systemctl start altmail-backup 2>&1 && test ! -e /srv/altmail-backup", "Assertion failed")
 	check("man altmail; man altmail-account; man 5 altmail.toml", "EXIT STATUS", "altmail account add", `message_size = '50MiB'`)
 	shell(t, "/run/lab", "cp complete "+workDir)

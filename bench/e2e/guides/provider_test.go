@@ -108,7 +108,7 @@ func (l *lab) exchangeMail(address, host string) {
 	subject := rand.Text()
 	l.sendFromOutside(address, subject)
 	number := strings.Fields(l.await("outside", client+"imaps://mail.example.se/INBOX -X 'UID SEARCH SUBJECT "+subject+"' | grep -oE '[0-9]+'"))[0]
-	checkMatches(t, l.check("outside", client+"'imaps://mail.example.se/INBOX;UID="+number+"'"), "spf=pass", "dkim=pass", "dmarc=pass")
+	checkMatches(t, l.check("outside", client+"'imaps://mail.example.se/INBOX;UID="+number+"'"), "spf=pass", "dkim=pass", "dmarc=pass", "^X-Spam-Score: ")
 
 	l.check(host, "altmail route set "+outsideDomain+" --via "+host)
 	l.check("outside", fmt.Sprintf(`printf 'From: %s\r\nSubject: %s\r\n\r\nHello.\r\n' | %s smtps://mail.example.se --mail-from %[1]s --mail-rcpt %[4]s -T -`,

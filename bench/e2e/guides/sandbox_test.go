@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 const (
@@ -45,6 +46,11 @@ type lab struct {
 // enterLab runs the calling test again in new namespaces, where it returns a lab with the
 // named hosts and the packages in the working directory. In the first process it returns nil.
 func enterLab(t *testing.T, hosts ...string) *lab {
+	return enterLabFor(t, 15*time.Minute, hosts...)
+}
+
+// enterLabFor is enterLab with another limit for the test's time.
+func enterLabFor(t *testing.T, limit time.Duration, hosts ...string) *lab {
 	if os.Getenv("CGROUP") != "" && os.Getpid() == 1 {
 		return newLab(t, hosts)
 	}
@@ -54,8 +60,12 @@ func enterLab(t *testing.T, hosts ...string) *lab {
 	}
 	t.Parallel()
 	cgroup := "altmail-guides-" + rand.Text()
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=15m")
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout="+limit.String())
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "ALTMAIL_DIST=" + buildRelease(t), "CGROUP=/run/lab/cgroup/" + cgroup, "PEBBLE_VA_NOSLEEP=1"}
+	cmd.Env = append(cmd.Env, "RSPAMD_CACHE="+buildRspamdCache(t))
+	for _, name := range []string{"ALTMAIL_CORPUS", "ALTMAIL_CORPUS_SEED"} {
+		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	err := cmd.Run()
@@ -74,6 +84,7 @@ func newLab(t *testing.T, hosts []string) *lab {
 		mount -t cgroup2 cgroup2 /run/lab/cgroup
 		mkdir "$CGROUP"
 		cp "$ALTMAIL_DIST"/*_{amd64,all}.deb %[1]s
+		cp -r "$RSPAMD_CACHE" /run/lab/rspamd-cache
 		cp testdata/* /run/lab
 		for d in /srv /mnt /var/tmp; do mount -t tmpfs tmpfs $d; done
 		ip link set lo up
@@ -93,7 +104,7 @@ func newLab(t *testing.T, hosts []string) *lab {
 	return l
 }
 
-// boot starts fresh hosts, and waits for their resolvers.
+// boot starts hosts, and waits for their resolvers.
 func (l *lab) boot(hosts ...string) {
 	t := l.t
 	t.Helper()
@@ -119,7 +130,7 @@ func (l *lab) boot(hosts ...string) {
 	}
 }
 
-// powerOff ends a host for good. Its address no longer answers.
+// powerOff ends a host at once. Its address no longer answers.
 func (l *lab) powerOff(name string) {
 	l.t.Helper()
 	shell(l.t, "/", "ip link delete "+name)
