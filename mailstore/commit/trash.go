@@ -12,7 +12,7 @@ import (
 
 // trashNames are the names under which clients that do not know RFC 6154 make a trash of their own.
 var trashNames = []string{"trash", "deleted", "deleted items", "deleted messages", "papperskorg", "papperskorgen",
-	"borttaget", "borttagna objekt"}
+	"borttaget", "borttagna objekt", "bin", "papierkorb", "papirkurv", "slettet post", "slettede elementer", "roskakori"}
 
 // HasTrashName reports whether a mailbox has a usual name of a trash, at the top level or below INBOX.
 func HasTrashName(name string) bool {

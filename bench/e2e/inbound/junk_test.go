@@ -260,7 +260,7 @@ func (w *junkWorld) move(subject, from, to string) {
 func (w *junkWorld) cli(args ...string) (out string) {
 	w.Helper()
 	w.until(strings.Join(args, " "), func() bool {
-		text, code, err := w.cluster.CLI(w.ctx, w.cluster.Nodes[1], args...)
+		text, code, err := w.cluster.CLI(w.ctx, w.cluster.Nodes[0], args...)
 		if out = text; code == 69 || code == 75 {
 			return false
 		}

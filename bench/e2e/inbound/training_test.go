@@ -149,7 +149,7 @@ func TestTrainingOfRspamd(t *testing.T) {
 	w.upload("Archive", "good", 190)
 	w.until("the number of missing lessons", func() bool {
 		status, _, _ := w.cluster.CLI(w.ctx, w.node, "cluster", "status") // its exit code does not matter here
-		return strings.Contains(status, "needs 0 more lessons of spam and 10 of good mail")
+		return strings.Contains(status, "needs 10 more lessons of good mail")
 	})
 	w.upload("Archive", "good", 10)
 	w.awaitMetrics(`learned{kind="wanted"} 200`)
@@ -190,4 +190,8 @@ func TestTrainingOfRspamd(t *testing.T) {
 	w.askRedis("FLUSHALL")
 	w.awaitMetrics("renewals_total 2")
 	w.expectVerdicts("after a restart of Redis")
+
+	w.cli("config", "set", "junk.on_failure", "defer")
+	w.askRedis("SHUTDOWN")
+	w.until("mail to be deferred without Redis", func() bool { return w.send(w.node, "x@example.net", w.compose("spam")) == 451 })
 }

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"reflect"
 	"slices"
 	"sync/atomic"
@@ -115,11 +116,10 @@ func (n *Node) followJunkController() error {
 
 func (f *filtering) hasTrainer() bool { return f.trainer.Load() != nil }
 
-// waitForRefill waits while an empty filter is taught from stored mail.
-func (f *filtering) waitForRefill(ctx context.Context) {
-	if trainer := f.trainer.Load(); trainer != nil {
-		trainer.WaitForRefill(ctx)
-	}
+// waitForRefill is Trainer.WaitForRefill for the present trainer, if there is one.
+func (f *filtering) waitForRefill(ctx context.Context) bool {
+	trainer := f.trainer.Load()
+	return trainer == nil || trainer.WaitForRefill(ctx)
 }
 
 // trainJunk is the step that trains rspamd.
@@ -194,12 +194,22 @@ func describeClassifier(s junk.TrainerStats) []condition.Condition {
 	}
 	if s.HasJudged {
 		return []condition.Condition{lessonsLost.New("",
-			"its spam filter has forgotten deleted mail, and needs %d more lessons of spam and %d of good mail to judge by them again; "+
-				"keep junk for longer (altmail plan set --expire-junk)", s.NeededJunk, s.NeededWanted)}
+			"its spam filter has forgotten deleted mail, and needs %s to judge by them again; "+
+				"keep junk for longer (altmail plan set --expire-junk)", formatNeededLessons(s))}
 	}
 	return []condition.Condition{lessonsNeeded.New("",
-		"its spam filter needs %d more lessons of spam and %d of good mail, and uses only fixed rules until then; "+
-			"users teach it by sorting their mail, and so does imported mail (docs/filtering.md)", s.NeededJunk, s.NeededWanted)}
+		"its spam filter needs %s, and uses only fixed rules until then; "+
+			"users teach it by sorting their mail, and so does imported mail (docs/filtering.md)", formatNeededLessons(s))}
+}
+
+func formatNeededLessons(s junk.TrainerStats) string {
+	switch {
+	case s.NeededJunk == 0:
+		return fmt.Sprintf("%d more lessons of good mail", s.NeededWanted)
+	case s.NeededWanted == 0:
+		return fmt.Sprintf("%d more lessons of spam", s.NeededJunk)
+	}
+	return fmt.Sprintf("%d more lessons of spam and %d of good mail", s.NeededJunk, s.NeededWanted)
 }
 
 // junkWarnings returns the lines of cluster status about failing filters.
@@ -223,7 +233,16 @@ func (n *Node) junkWarnings() (out []condition.Condition) {
 				"its %s gives no usable answers; use a resolver of your own, or change junk.blocklists (altmail config set)", h.Name))
 		}
 	}
-	if t := n.junk.trainer.Load(); t != nil && t.Stats().Err != nil {
+	trainer := n.junk.trainer.Load()
+	if trainer == nil {
+		return out
+	}
+	training := trainer.Stats()
+	if training.IsRedisDown {
+		out = append(out, kind.New("redis",
+			"the Redis server of its spam filter does not answer, so incoming mail is %s; run there: systemctl restart altmail-redis", fate))
+	}
+	if training.Err != nil {
 		out = append(out, trainingFailing.New("",
 			"it cannot train rspamd and will catch up later; check that rspamd and Redis run. Its log gives the reason (journalctl -u altmail)"))
 	}

@@ -36,7 +36,8 @@ type generation struct {
 	groups int
 	// classifier is the one that gets the lessons. It is empty with an operator's own configuration.
 	classifier string
-	share      [classes]int
+	// share bounds the lessons of one account, and so does fairShare, which depends on the other accounts.
+	share, fairShare [classes]int
 	// isIncomplete is set once a lesson has been left out that a renewal might teach.
 	isIncomplete bool
 	// avoidsBucket is set once the bucket has failed, so that only one lesson waits for it.
@@ -58,10 +59,11 @@ type teacher struct {
 
 func newGeneration(state classifierState, examined map[mailstore.AccountID]mailstore.ModSeq, now time.Time) *generation {
 	g := &generation{
-		begun:    now,
-		examined: examined,
-		taught:   map[messageKey]class{},
-		teachers: map[mailstore.AccountID]*teacher{},
+		begun:     now,
+		fairShare: sampleSize,
+		examined:  examined,
+		taught:    map[messageKey]class{},
+		teachers:  map[mailstore.AccountID]*teacher{},
 	}
 	if state.isRenewable {
 		g.classifier = nextClassifier
@@ -90,14 +92,18 @@ func (g *generation) admitLesson(l lesson) bool {
 	if (isKnown && class == l.class) || from.failures >= maxFailures {
 		return false
 	}
-	if l.basis != reported {
-		return g.offered[l.class] < sampleSize[l.class] && from.offered[l.class] < g.share[l.class]
+	extra, extraOfAccount := 0, 0
+	if l.basis == reported {
+		extra, extraOfAccount = extraReports, extraReportsOfAccount
 	}
-	if g.offered[l.class] >= sampleSize[l.class]+extraReports {
-		g.isIncomplete = true
+	if from.offered[l.class] >= g.share[l.class]+extraOfAccount {
 		return false
 	}
-	return from.offered[l.class] < g.share[l.class]+extraReportsOfAccount
+	if g.offered[l.class] >= sampleSize[l.class]+extra {
+		g.isIncomplete = g.isIncomplete || l.basis == reported
+		return false
+	}
+	return from.offered[l.class] < g.fairShare[l.class]+extraOfAccount
 }
 
 // recordLesson counts a lesson against the bounds whatever its result, since each costs work.

@@ -42,15 +42,19 @@ func (h *mailHold) findRelease() <-chan struct{} {
 
 // WaitForRefill waits for the Trainer's first look at the classifier, and while it teaches an empty
 // one from stored mail, so that no spam passes after a reboot. It returns after at most two minutes,
-// or when ctx ends.
-func (t *Trainer) WaitForRefill(ctx context.Context) {
+// or when ctx ends. It reports false if rspamd would judge without its classifier, because Redis is down.
+func (t *Trainer) WaitForRefill(ctx context.Context) bool {
+	if t.Stats().IsRedisDown {
+		return false
+	}
 	released := t.mail.findRelease()
 	if released == nil {
-		return
+		return true
 	}
 	select {
 	case <-released:
 	case <-time.After(maxRefillWait):
 	case <-ctx.Done():
 	}
+	return !t.Stats().IsRedisDown
 }

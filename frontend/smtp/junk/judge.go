@@ -77,7 +77,7 @@ type Config struct {
 	// OnFailure is the action if a filter gives no verdict: Accept or Defer.
 	OnFailure Action
 	// WaitForRefill is called before the filters see mail from another server; see Trainer.WaitForRefill.
-	WaitForRefill func(context.Context)
+	WaitForRefill func(context.Context) bool
 
 	DNS        *dns.Resolver
 	Blocklists []string
@@ -221,10 +221,11 @@ func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 	client := m.Client.Addr().Unmap().WithZone("")
 	m.Client = netip.AddrPortFrom(client, m.Client.Port())
 	stranger := client.IsValid() && !isInNetworks(client, j.cfg.Trusted)
-	if m.User == "" && j.cfg.WaitForRefill != nil {
-		j.cfg.WaitForRefill(ctx)
-	}
+	lacksClassifier := m.User == "" && j.cfg.WaitForRefill != nil && !j.cfg.WaitForRefill(ctx)
 	f, listed := j.runFilters(ctx, m, stranger && m.User == "")
+	if lacksClassifier {
+		f = combineFindings([]finding{f, j.judgeFailure(ctx, true)})
+	}
 	v := Verdict{Outcome: f.Outcome, Text: f.text, Fields: f.fields, Forwarder: j.isForwarder(m)}
 	if m.User != "" {
 		v = judgeSubmitted(m, f)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -20,6 +19,8 @@ const (
 	mailboxWindow = 2000
 	// accountWindow is the number of messages after which no further mailbox of an account is read.
 	accountWindow = 20_000
+	// rescueWindow is how many of INBOX's last UIDs are checked for rescues that no moveLog has.
+	rescueWindow = 200
 	// rescueTime is how long a user has to rescue an unread message, before the filter's verdict
 	// on it counts as right.
 	rescueTime = 48 * time.Hour
@@ -67,6 +68,12 @@ const (
 // archiveNames are the names of the archives of clients that do not know RFC 6154.
 var archiveNames = []string{"archive", "archives", "arkiv"}
 
+// junkNames are the names under which such clients and other providers keep spam.
+var junkNames = []string{"junk", "junk e-mail", "junk email", "junk mail", "spam", "bulk mail", "skräp", "skräppost",
+	"søppelpost", "uønsket mail", "uønsket post", "roskaposti"}
+
+func isJunkName(level string) bool { return slices.Contains(junkNames, level) }
+
 // findRole returns the role of a mailbox. uses has the special uses of all mailboxes by name.
 func findRole(name string, uses map[string]mailstore.SpecialUse) role {
 	inherited := uses[name]
@@ -79,11 +86,11 @@ func findRole(name string, uses map[string]mailstore.SpecialUse) role {
 		return roleIgnored
 	case slices.ContainsFunc(levels, commit.HasTrashName):
 		return roleIgnored
-	case uses[name]&mailstore.UseJunk != 0:
+	case uses[name]&mailstore.UseJunk != 0, len(levels) == 1 && isJunkName(levels[0]):
 		return roleJunk
 	case name == lookup.Inbox:
 		return roleInbox
-	case inherited&mailstore.UseJunk != 0 || slices.Contains(levels, "junk") || slices.Contains(levels, "spam"):
+	case inherited&mailstore.UseJunk != 0 || slices.ContainsFunc(levels, isJunkName):
 		return roleIgnored // such as Archive/Spam
 	case inherited&mailstore.UseArchive != 0 || slices.Contains(archiveNames, levels[0]):
 		return roleArchive
@@ -95,10 +102,16 @@ func hasKeyword(m *mailstore.Message, keyword string) bool {
 	return slices.ContainsFunc(m.Keywords, func(k string) bool { return strings.EqualFold(k, keyword) })
 }
 
-// classifyOutsideJunk returns what a message outside Junk teaches. The keywords are those of RFC 9051
-// section 2.3.2. A move outweighs them, because many clients leave them as they were.
+// readMarks reports whether a message has the keywords of RFC 9051 section 2.3.2. Thunderbird writes
+// the first without its dollar sign.
+func readMarks(m *mailstore.Message) (isJunk, isNotJunk bool) {
+	return hasKeyword(m, "$Junk") || hasKeyword(m, "Junk"), hasKeyword(m, "$NotJunk")
+}
+
+// classifyOutsideJunk returns what a message outside Junk teaches. A move outweighs the keywords,
+// because many clients leave them as they were.
 func classifyOutsideJunk(m *mailstore.Message, in role, last move) (class, basis) {
-	isJunk, isNotJunk := hasKeyword(m, "$Junk"), hasKeyword(m, "$NotJunk")
+	isJunk, isNotJunk := readMarks(m)
 	switch {
 	case last == movedOut && in != roleOther:
 		return classWanted, reported
@@ -115,7 +128,7 @@ func classifyOutsideJunk(m *mailstore.Message, in role, last move) (class, basis
 // classifyInJunk returns what a message in Junk teaches that nobody has moved. verdict is the reason
 // for which it was delivered as junk, or empty.
 func classifyInJunk(m *mailstore.Message, verdict Reason, now time.Time) (class, basis) {
-	isJunk, isNotJunk := hasKeyword(m, "$Junk"), hasKeyword(m, "$NotJunk")
+	isJunk, isNotJunk := readMarks(m)
 	switch {
 	case isNotJunk && !isJunk && verdict != "":
 		return classWanted, reported
@@ -177,7 +190,12 @@ func (f *lessonFinder) listLessons(
 		return nil, since, err
 	}
 
-	scan := accountScan{account: id, view: view, moves: moves, since: since, now: f.now()}
+	folders, err := a.ReadFolderSettings()
+	if err != nil {
+		return nil, since, err
+	}
+
+	scan := accountScan{account: id, view: view, moves: moves, since: since, now: f.now(), junkInInbox: folders.JunkInInbox}
 	if err := scan.readMailboxes(); err != nil {
 		return nil, since, err
 	}
@@ -204,6 +222,8 @@ type accountScan struct {
 	moves   *moveLog
 	since   mailstore.ModSeq
 	now     time.Time
+	// junkInInbox is set if the user has junk delivered to INBOX.
+	junkInInbox bool
 
 	rows  int
 	found []lesson
@@ -238,41 +258,86 @@ func (s *accountScan) readMailboxes() error {
 	return nil
 }
 
+// errWindowFull ends the scan of a mailbox.
+var errWindowFull = errors.New("enough messages have been read")
+
+// readMailbox reads up to mailboxWindow messages. Rows can only be read upwards and UIDs have gaps, so
+// it goes down from the newest in ranges of growing width.
 func (s *accountScan) readMailbox(box mailstore.Mailbox, in role) error {
-	newest := mailstore.Range{First: 1, Last: math.MaxUint32}
-	if box.Exists > mailboxWindow {
-		newest.First = box.UIDNext - mailboxWindow
-	}
-	return s.view.Messages(box.ID, mailstore.UIDSet{newest}, func(m *mailstore.Message) error {
-		s.rows++
-		if m.ModSeq <= s.since || m.Flags&mailstore.FlagDeleted != 0 {
+	limit := s.rows + int(min(box.Exists, mailboxWindow))
+	last := int64(box.UIDNext) - 1
+	for width := int64(mailboxWindow); last > 0; width *= 2 {
+		uids := mailstore.UIDSet{{First: mailstore.UID(max(1, last-width+1)), Last: mailstore.UID(last)}}
+		err := s.view.Messages(box.ID, uids, func(m *mailstore.Message) error {
+			if err := s.readMessage(m, &box, in); err != nil {
+				return err
+			}
+			s.rows++
+			if s.rows == limit {
+				return errWindowFull
+			}
+			return nil
+		})
+		if errors.Is(err, errWindowFull) {
 			return nil
 		}
-		class, basis, err := s.classifyMessage(m, in)
-		if err != nil || basis == noLesson {
+		if err != nil {
 			return err
 		}
-		s.found = append(s.found, lesson{account: s.account, content: m.Content, class: class, basis: basis, arrived: m.InternalDate})
-		return nil
-	})
+		last -= width
+	}
+	return nil
 }
 
-func (s *accountScan) classifyMessage(m *mailstore.Message, in role) (class, basis, error) {
-	last := s.moves.findLast(s.account, m.Content)
+func (s *accountScan) readMessage(m *mailstore.Message, box *mailstore.Mailbox, in role) error {
+	if m.ModSeq <= s.since || m.Flags&mailstore.FlagDeleted != 0 {
+		return nil
+	}
+	last, err := s.findLastMove(m, box, in)
+	if err != nil {
+		return err
+	}
+	l := lesson{account: s.account, content: m.Content, arrived: m.InternalDate}
 	switch {
 	case in != roleJunk:
-		class, basis := classifyOutsideJunk(m, in, last)
-		return class, basis, nil
+		l.class, l.basis = classifyOutsideJunk(m, in, last)
 	case last == movedIn:
-		return classJunk, reported, nil
-	case last == movedOut: // by a copy
-		return classJunk, noLesson, nil
+		l.class, l.basis = classJunk, reported
+	case last == notMoved:
+		verdict, err := s.readVerdict(m)
+		if err != nil {
+			return err
+		}
+		l.class, l.basis = classifyInJunk(m, verdict, s.now)
 	}
+	if l.basis != noLesson {
+		s.found = append(s.found, l)
+	}
+	return nil
+}
+
+// findLastMove returns a message's last move into or out of Junk. Other users' moves push that out of
+// the group's record. But junk that has entered INBOX well after its delivery shows its rescue by itself.
+func (s *accountScan) findLastMove(m *mailstore.Message, box *mailstore.Mailbox, in role) (move, error) {
+	last := s.moves.findLast(s.account, m.Content)
+	if last != notMoved || in != roleInbox || s.junkInInbox {
+		return last, nil
+	}
+	if box.UIDNext-m.UID > rescueWindow || m.SaveDate.Sub(m.InternalDate) <= 2*maxRefillWait {
+		return notMoved, nil
+	}
+	verdict, err := s.readVerdict(m)
+	if err != nil || verdict == "" {
+		return notMoved, err
+	}
+	return movedOut, nil
+}
+
+// readVerdict returns the reason for which a message was delivered as junk, or "".
+func (s *accountScan) readVerdict(m *mailstore.Message) (Reason, error) {
 	content, err := s.view.Content(m.Content)
 	if err != nil {
-		return classJunk, noLesson, err
+		return "", err
 	}
-	verdict := strings.TrimSpace(string(message.Lookup(content.Prefix, "X-Spam-Reason")))
-	class, basis := classifyInJunk(m, Reason(verdict), s.now)
-	return class, basis, nil
+	return Reason(strings.TrimSpace(string(message.Lookup(content.Prefix, "X-Spam-Reason")))), nil
 }

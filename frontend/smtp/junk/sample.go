@@ -2,6 +2,7 @@ package junk
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
 	"slices"
 
@@ -50,6 +51,19 @@ func (p pool) draw(limit int) []lesson {
 	}
 }
 
+// findFairShare returns how many of the lessons of one class an account may have. That is no more than
+// some other account has, unless the classifier would otherwise have too few.
+func findFairShare(sample []lesson) int {
+	byAccount := map[mailstore.AccountID]int{}
+	for _, l := range sample {
+		byAccount[l.account]++
+	}
+	counts := append(slices.Collect(maps.Values(byAccount)), 0, 0)
+	slices.Sort(counts)
+	largest, second := counts[len(counts)-1], counts[len(counts)-2]
+	return max(second, 2*minLearned-(len(sample)-largest))
+}
+
 // orderAccounts returns the accounts to read for a sample, in random order. Those that have moved mail
 // into or out of Junk come first, because most others may be dormant.
 func (t *Trainer) orderAccounts(all map[mailstore.AccountID]mailstore.ModSeq) ([]mailstore.AccountID, error) {
@@ -78,7 +92,7 @@ func (t *Trainer) orderAccounts(all map[mailstore.AccountID]mailstore.ModSeq) ([
 }
 
 // drawSample returns a sample of the stored lessons of each class. It records accounts that cannot be
-// read in the batch, and leaves them out.
+// read in the batch, and leaves them out. It also sets the generation's fair share.
 func (t *Trainer) drawSample(accounts *job.Batch, g *generation) (sample [classes][]lesson, err error) {
 	ids, err := t.orderAccounts(g.examined)
 	if err != nil {
@@ -104,5 +118,10 @@ func (t *Trainer) drawSample(accounts *job.Batch, g *generation) (sample [classe
 	// no more, because it contains the filter's mistakes.
 	gap := max(2*minLearned, len(sample[classWanted])/2) - len(sample[classJunk])
 	sample[classJunk] = append(sample[classJunk], leftInJunk.draw(gap)...)
+	for class := range classes {
+		if len(sample[class]) >= minLearned {
+			g.fairShare[class] = findFairShare(sample[class])
+		}
+	}
 	return sample, nil
 }

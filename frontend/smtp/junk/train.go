@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"math"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -26,8 +27,8 @@ const (
 	teachersPerStep = 25
 	// statisticsInterval is the time between two looks at an operator's own rspamd, which logs each.
 	statisticsInterval = time.Minute
-	// syncRetry is the pause of a trainer that waits for its node to catch up.
-	syncRetry = 250 * time.Millisecond
+	// quickRetry is the pause of a trainer that waits for Redis, or for its node to catch up.
+	quickRetry = 250 * time.Millisecond
 )
 
 // TrainerConfig configures a Trainer. Only Password may be empty.
@@ -60,6 +61,8 @@ type TrainerStats struct {
 	NeededJunk, NeededWanted int
 	// HasJudged is set if a classifier of our configuration has had enough lessons at some time.
 	HasJudged bool
+	// IsRedisDown is set while rspamd runs with our configuration, but cannot reach its classifier.
+	IsRedisDown bool
 	// IsRefilling is set while a classifier of our configuration waits for its first sample.
 	IsRefilling bool
 	// LacksStorage is set if rspamd has nowhere to keep lessons.
@@ -138,12 +141,15 @@ func (t *Trainer) Step(ctx context.Context) (job.Result, error) {
 	accounts := job.NewBatch(ctx, "account", readTimeout)
 	err := boundary.Run(boundary.Junk, func() error { return t.trainClassifier(ctx, accounts) })
 	if _, isBehind := errors.AsType[notCurrentError](err); isBehind {
-		return job.Result{Idle: true, Next: syncRetry}, nil // a hold lasts, since no recipient is accepted now
+		return job.Result{Idle: true, Next: quickRetry}, nil // a hold lasts, since no recipient is accepted now
 	}
 	t.mail.release()
 	t.changeStats(func(s *TrainerStats) { s.Err = err })
 	if err != nil {
 		t.stateRead = time.Time{}
+		if t.Stats().IsRedisDown { // it will return empty
+			return job.Result{Next: quickRetry}, job.Tolerate(err)
+		}
 		return job.Result{}, job.Tolerate(err)
 	}
 	t.collectEvents()
@@ -160,15 +166,18 @@ func (t *Trainer) trainClassifier(ctx context.Context, accounts *job.Batch) erro
 	if err := t.checkClassifier(ctx); err != nil {
 		return err
 	}
-	if !t.isRenewalDue() {
-		return t.teachChanges(ctx, accounts)
-	}
-	if t.mustHoldMail() {
+	isDue := t.isRenewalDue()
+	if isDue && t.mustHoldMail() {
 		t.mail.hold()
 	} else {
 		t.mail.release()
 	}
-	return t.renewClassifier(ctx, accounts)
+	// This comes after the hold, so that no message passes between the two.
+	t.changeStats(func(s *TrainerStats) { s.IsRedisDown = false })
+	if isDue {
+		return t.renewClassifier(ctx, accounts)
+	}
+	return t.teachChanges(ctx, accounts)
 }
 
 // checkClassifier reads the classifier's state, and asks for a sample if it has lost its lessons.
@@ -182,6 +191,7 @@ func (t *Trainer) checkClassifier(ctx context.Context) error {
 	}
 	state, err := readState(ctx)
 	if err != nil {
+		t.changeStats(func(s *TrainerStats) { s.IsRedisDown = errors.Is(err, statusError(http.StatusServiceUnavailable)) })
 		return err
 	}
 	isSame := state.isRenewable == t.state.isRenewable && state.generation == t.state.generation &&

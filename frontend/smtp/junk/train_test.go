@@ -165,29 +165,31 @@ func (w *world) playStory(a *lookup.Account, story string) {
 
 func TestWhatTeaches(t *testing.T) {
 	lessons := map[string]class{
-		`\Answered`:                 classWanted,
-		`\Answered, Work`:           classWanted,
-		`$NotJunk`:                  classWanted,
-		`$notjunk`:                  classWanted,
-		`Archive`:                   classWanted,
-		`Archive/2026`:              classWanted,
-		`INBOX/Arkiv`:               classWanted,
-		`caught, INBOX`:             classWanted,
-		`caught, +INBOX`:            classWanted,
-		`caught, $NotJunk`:          classWanted,
-		`$Junk, Junk, INBOX`:        classWanted,
-		`Junk`:                      classJunk,
-		`Archive, +Junk`:            classJunk,
-		`$Junk`:                     classJunk,
-		`$Junk, Archive`:            classJunk,
-		`$NotJunk, \Answered, Junk`: classJunk,
-		`caught, $Junk`:             classJunk,
+		`\Answered`:                   classWanted,
+		`\Answered, Work`:             classWanted,
+		`$NotJunk`:                    classWanted,
+		`$notjunk`:                    classWanted,
+		`Archive`:                     classWanted,
+		`Archive/2026`:                classWanted,
+		`INBOX/Arkiv`:                 classWanted,
+		`caught, INBOX`:               classWanted,
+		`caught, +INBOX`:              classWanted,
+		`caught, $NotJunk`:            classWanted,
+		`$Junk, Junk, INBOX`:          classWanted,
+		`Junk`:                        classJunk,
+		`Archive, +Junk`:              classJunk,
+		`Spam`:                        classJunk,
+		`$NotJunk, INBOX/Junk E-mail`: classJunk,
+		`$Junk`:                       classJunk,
+		`$Junk, Archive`:              classJunk,
+		`$NotJunk, \Answered, Junk`:   classJunk,
+		`caught, $Junk`:               classJunk,
 	}
 	others := []string{
-		`\Seen`, `Work`, `caught`, `$Junk, $NotJunk`, `Archive/Spam`, `\Answered, Sent`,
+		`\Seen`, `Work`, `caught`, `$Junk, $NotJunk`, `Archive/Junk E-mail`, `$NotJunk, Papierkorb`, `\Answered, Sent`,
 		`Trash`, `\Answered, Trash/Old`, `Archive, \Deleted`, `Archive/Deleted Items`,
-		`caught, Trash`, `caught, Deleted Items`, `caught, +Papperskorgen`, `caught, Roskakori`,
-		`caught, $NotJunk, Roskakori`, `\Answered, Junk, Gelöschte Elemente`,
+		`caught, Trash`, `caught, Deleted Items`, `caught, +Papperskorgen`, `caught, Corbeille`,
+		`caught, $NotJunk, Corbeille`, `\Answered, Junk, Gelöschte Elemente`,
 	}
 	s := newSchool(t, &fakeController{})
 	for story := range lessons {
@@ -268,7 +270,43 @@ func TestInfluenceIsBounded(t *testing.T) {
 
 	s.expungeAll(s.bo, "Archive")
 	s.restartNode()
-	s.expectCounts(500, 276)
+	s.expectCounts(400, 276)
+}
+
+func TestNoAccountOutweighsTheOthers(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	for i := range 10 {
+		s.storeMany(s.Account(fmt.Sprintf("user%d@example.org", i), "secret"), "Junk", "spam", "", 40)
+	}
+	s.storeMany(s.bo, "Junk", "made up", "", 100)
+	s.restartNode()
+	s.expectCounts(0, 11*40)
+	s.storeMany(s.bo, "INBOX", "made up", "", 100)
+	s.copy(s.bo, "INBOX", "Junk", true)
+	s.expectCounts(0, 11*40+extraReportsOfAccount)
+}
+
+func TestRescueWithoutARecordedMove(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.store(s.anna, "INBOX", "kept by a script", ByRspamd)
+	s.store(s.anna, "Trash", "rescued", ByRspamd)
+	s.flagAll(s.anna, "Trash", 0, "$Junk")
+	s.Advance(time.Hour)
+	s.copy(s.anna, "Trash", "INBOX", true)
+	s.expectLessons(map[string]class{"rescued": classWanted})
+}
+
+func TestMailboxWithAGapInItsUIDs(t *testing.T) {
+	s := newSchool(t, &fakeController{})
+	s.store(s.anna, "Archive", "good", "")
+	for range 12 {
+		s.copy(s.anna, "Archive", "Archive", false)
+	}
+	archive, _ := s.selectAll(s.anna, "Archive")
+	trash, _ := s.selectAll(s.anna, "Trash")
+	_, err := s.Commit.Copy(t.Context(), s.anna, archive, []mailstore.Range{{First: 2049, Last: 4096}}, trash, true)
+	s.must(err)
+	s.expectCounts(1, 0)
 }
 
 func TestAllAccountsTogetherAreBounded(t *testing.T) {
@@ -380,7 +418,12 @@ func TestMailWaitsForRefill(t *testing.T) {
 func TestOnlyIncomingMailWaits(t *testing.T) {
 	w := newWorld(t)
 	waits := 0
-	j := w.judge(func(c *Config) { c.WaitForRefill = func(context.Context) { waits++ } })
+	j := w.judge(func(c *Config) {
+		c.WaitForRefill = func(context.Context) bool {
+			waits++
+			return true
+		}
+	})
 	for _, user := range []string{"", "bo@example.org"} {
 		m := letter(friend, proven, w.anna)
 		m.User = user
