@@ -104,6 +104,9 @@ var differences = []struct {
 	}},
 	{"encoded message", func(x *difference) bool { return x.encodedMessage() }},
 	{"message/global", func(x *difference) bool {
+		if strings.HasSuffix(x.item, "type") && x.part().Is("message", "global") { // it is encoded
+			return x.a.text == "application" || x.a.text == "octet-stream"
+		}
 		return x.item == "body kind" && isMessage(x.a) && !isMessage(x.b) && strings.EqualFold(x.b.kids[1].text, "global")
 	}},
 	{"8-bit text about a delivery status", func(x *difference) bool {

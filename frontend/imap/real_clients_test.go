@@ -44,6 +44,16 @@ func TestGlobalMessageFitsEachRevision(t *testing.T) {
 	}
 }
 
+func TestEncodedGlobalMessageIsAnAttachment(t *testing.T) {
+	k := newKit(t, nil)
+	k.deliver("INBOX", "Content-Type: message/global\r\nContent-Transfer-Encoding: base64\r\n\r\nU3ViamVjdDogeA==\r\n")
+	c := k.login("alice")
+	c.ok("EXAMINE INBOX")
+	if got := c.ok("FETCH 1 BODY")[0]; !strings.Contains(got, `("application" "octet-stream" NIL NIL NIL "base64" 18)`) {
+		t.Errorf("got %q", got)
+	}
+}
+
 // libetpan 1.9.4 cannot read a literal among these fields, although the grammar allows it.
 func TestDeliveryStatusHasNoLiteral(t *testing.T) {
 	k := newKit(t, nil)

@@ -193,6 +193,12 @@ func (w *structureWriter) appendSinglePart(dst []byte, i int) []byte {
 		// After a literal among the basic fields of this type, libetpan 1.9.4 fails the whole FETCH.
 		p = avoidLiterals(*p)
 	}
+	if !w.Rev2 && p.Is("message", "global") && !isIdentityEncoding(p.Encoding) {
+		// message/rfc822 cannot be encoded, and a client would show an empty message.
+		opaque := *p
+		opaque.Type, opaque.Subtype, opaque.Kind = []byte("application"), []byte("octet-stream"), Leaf
+		p = &opaque
+	}
 	dst = AppendString(dst, p.Type, w.UTF8)
 	dst = append(dst, ' ')
 	subtype := p.Subtype
