@@ -45,6 +45,8 @@ type fetcher struct {
 	markSeen bool
 	seenAtts []imapwire.FetchAtt // atts for a message that becomes \Seen
 	stored   mailstore.UIDSet    // messages that were marked \Seen before their responses
+	// cannotStore is set once storing \Seen has failed.
+	cannotStore bool
 
 	rows []mailstore.Message // looked up and not in a batch yet
 	// Results of the batches sent so far.

@@ -1,6 +1,7 @@
 package imap
 
 import (
+	"context"
 	"slices"
 
 	goimap "github.com/emersion/go-imap/v2"
@@ -105,7 +106,7 @@ func (f *fetcher) sendThenStore(uids mailstore.UIDSet, missing bool) error {
 	f.rows = nil
 	storeSeen := f.queueSeen(f.seen)
 	f.c.finish = func() error {
-		stored := storeSeen()
+		stored := storeSeen(f.c.ctx)
 		if err := f.correctFlags(f.seen.Without(mailstore.UIDSetOf(stored.Changed))); err != nil {
 			return err
 		}
@@ -125,78 +126,127 @@ func (f *fetcher) correctFlags(uids mailstore.UIDSet) error {
 	})
 }
 
+// seenWindow is a part of a FETCH whose messages become \Seen in one commit, just before they are sent.
+// Its size is about that of the sockets' buffers, so few more messages are in doubt after a crash.
+type seenWindow struct {
+	unseen mailstore.UIDSet
+	octets int64 // of the responses from its first unread message on
+}
+
 // storeThenSend leaves the responses to the pipeline, which first stores \Seen. With CONDSTORE they
 // must have the new MODSEQ (RFC 7162 section 3.2.4), and only the commit assigns that.
 func (f *fetcher) storeThenSend(uids mailstore.UIDSet, missing bool) error {
-	unseen, err := f.findUnseen(uids)
+	windows, err := f.planSeenWindows(uids)
 	if err != nil {
 		return err
 	}
-	if len(unseen) == 0 && f.s.pipeline == nil {
+	first := windows[0]
+	if len(first.unseen) == 0 && f.s.pipeline == nil {
 		return f.explainOmissions(f.sendBatches(uids), missing)
 	}
-	f.s.openPipeline().willReport(uids)
-	storeSeen := f.queueSeen(unseen)
+	p := f.s.openPipeline()
+	p.willReport(uids)
+	p.owed += first.octets
+	f.c.storeSeen = f.queueSeen(first.unseen)
 	f.c.finish = func() error {
-		stored := storeSeen()
-		f.stored = mailstore.UIDSetOf(stored.Changed)
-		sendErr := f.sendBatches(uids)
-		f.revertSeen(f.stored.Without(f.seen), stored.ModSeq)
-		return f.explainOmissions(sendErr, missing)
+		return f.explainOmissions(f.sendWindows(uids, f.c.storeSeen(f.c.ctx), windows[1:]), missing)
 	}
 	return nil
 }
 
-// findUnseen returns the messages on which this FETCH must set \Seen.
-func (f *fetcher) findUnseen(uids mailstore.UIDSet) (mailstore.UIDSet, error) {
+// planSeenWindows divides the messages on which this FETCH must set \Seen. It returns at least one
+// window, which is empty if there are none.
+func (f *fetcher) planSeenWindows(uids mailstore.UIDSet) ([]seenWindow, error) {
 	if !f.markSeen {
-		return nil, nil
+		return []seenWindow{{}}, nil
 	}
 	meter := f.s.budget.Meter(f.c.ctx)
 	defer meter.Pay()
-	var unseen mailstore.UIDSet
+	var full []seenWindow
+	var last seenWindow
 	err := f.c.forEachRow(uids, func(m *mailstore.Message) error {
 		meter.Step()
 		if m.Flags&mailstore.FlagSeen == 0 {
-			unseen = unseen.Add(m.UID)
+			if last.octets > maxPipelineOctets {
+				full = append(full, last)
+				last = seenWindow{}
+			}
+			last.unseen = last.unseen.Add(m.UID)
+		}
+		if len(last.unseen) > 0 {
+			last.octets += f.estimateBytes(m)
 		}
 		return nil
 	})
-	return unseen, err
+	return append(full, last), err
+}
+
+// sendWindows sends the messages. stored is the commit of the first window, and later has the others.
+func (f *fetcher) sendWindows(uids mailstore.UIDSet, stored commit.StoreResult, later []seenWindow) error {
+	for _, next := range later {
+		if f.cannotStore { // each further try would wait for a majority again
+			break
+		}
+		before := uids.Intersect(mailstore.UIDSet{{First: 1, Last: next.unseen[0].First - 1}})
+		if err := f.sendStored(before, stored); err != nil {
+			return err
+		}
+		if err := f.s.w.Flush(); err != nil {
+			return &connError{err}
+		}
+		uids = uids.Without(before)
+		box := f.s.box
+		stored = f.recordStored(f.s.srv.config().Commit.Store(f.c.ctx, box.owner, box.id, next.unseen, seenChange))
+	}
+	return f.sendStored(uids, stored)
+}
+
+// sendStored sends the messages of one window after its commit.
+func (f *fetcher) sendStored(uids mailstore.UIDSet, stored commit.StoreResult) error {
+	f.stored = mailstore.UIDSetOf(stored.Changed)
+	sendErr := f.sendBatches(uids)
+	f.s.revertSeen(f.c.ctx, f.stored.Without(f.seen), stored.ModSeq)
+	return sendErr
 }
 
 // revertSeen removes \Seen from messages that could not be sent, unless they have changed since.
-func (f *fetcher) revertSeen(uids mailstore.UIDSet, since mailstore.ModSeq) {
+// It also works when ctx has ended, as it has when the node stops.
+func (s *clientSession) revertSeen(ctx context.Context, uids mailstore.UIDSet, since mailstore.ModSeq) {
 	if len(uids) == 0 {
 		return
 	}
-	s := f.s
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
 	change := commit.FlagChange{Mode: commit.Remove, Flags: mailstore.FlagSeen, UnchangedSince: &since}
-	if _, err := s.srv.config().Commit.Store(f.c.ctx, s.box.owner, s.box.id, uids, change); err != nil {
+	if _, err := s.srv.config().Commit.Store(ctx, s.box.owner, s.box.id, uids, change); err != nil {
 		s.srv.log.Warn("imap: could not mark unsent messages as unread again", "err", err)
 	}
 }
 
-// queueSeen queues the change that sets \Seen, and returns a function that waits for it. A failure
-// is only a warning, so that the client can still read without a quorum.
-func (f *fetcher) queueSeen(uids mailstore.UIDSet) (wait func() commit.StoreResult) {
+// queueSeen queues the change that sets \Seen, and returns a function that waits for it.
+func (f *fetcher) queueSeen(uids mailstore.UIDSet) (wait func(context.Context) commit.StoreResult) {
 	if len(uids) == 0 {
-		return func() commit.StoreResult { return commit.StoreResult{} }
+		return func(context.Context) commit.StoreResult { return commit.StoreResult{} }
 	}
 	s := f.s
 	p := s.openPipeline()
 	p.willReport(uids)
 	stored := p.batch.Store(s.box.owner, s.box.id, uids, seenChange)
-	return func() commit.StoreResult {
-		res, err := stored(f.c.ctx)
-		s.stale = true
-		if len(res.Changed) > 0 {
-			s.recordOwnChange(res.ModSeq)
-		}
-		if err != nil {
-			s.srv.stats.unavailable.Add(1)
-			s.w.Status("*", goimap.StatusResponseTypeNo, goimap.ResponseCodeUnavailable, `\Seen could not be stored at this time`)
-		}
-		return res
+	return func(ctx context.Context) commit.StoreResult { return f.recordStored(stored(ctx)) }
+}
+
+// recordStored takes the outcome of storing \Seen, and returns its result. A failure is only a warning,
+// so that the client can still read without a quorum.
+func (f *fetcher) recordStored(res commit.StoreResult, err error) commit.StoreResult {
+	s := f.s
+	s.stale = true
+	if len(res.Changed) > 0 {
+		s.recordOwnChange(res.ModSeq)
 	}
+	if err != nil {
+		f.cannotStore = true
+		s.srv.stats.unavailable.Add(1)
+		s.w.Status("*", goimap.StatusResponseTypeNo, goimap.ResponseCodeUnavailable, `\Seen could not be stored at this time`)
+	}
+	return res
 }

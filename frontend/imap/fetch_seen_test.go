@@ -7,8 +7,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -137,6 +139,65 @@ func TestUnsentMessageStaysUnread(t *testing.T) {
 		c.ok(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw))
 		c.gets("FETCH 3:4 BINARY[1]", "NO [UNKNOWN-CTE]")
 		checkFetchedFlags(t, c.ok("FETCH 3:4 FLAGS"), `3(\Seen) 4()`)
+	}
+}
+
+// openLargeUnread returns a client with CONDSTORE that has selected 64 unread messages of 1 MB.
+func (k *kit) openLargeUnread() *client {
+	c := k.login("alice")
+	c.ok("ENABLE IMAP4rev2 CONDSTORE")
+	raw := "Subject: large\r\n\r\n" + strings.Repeat(strings.Repeat("x", 98)+"\r\n", 10_000)
+	c.ok(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw))
+	c.ok("SELECT INBOX")
+	for range 6 {
+		c.ok("COPY 1:* INBOX")
+	}
+	return c
+}
+
+func TestLargeFetchAnswersOnce(t *testing.T) {
+	c := newKit(t, nil).openLargeUnread()
+	c.ok(`STORE 2:5,8 FLAGS (\Seen)`)
+	checkFetchedFlags(t, c.ok("FETCH 1:12 BODY[]"), `1(\Seen) 2 3 4 5 6(\Seen) 7(\Seen) 8 9(\Seen) 10(\Seen) 11(\Seen) 12(\Seen)`)
+	checkFetchedFlags(t, c.ok("FETCH 12:13 FLAGS"), `12(\Seen) 13()`)
+}
+
+// Mail that a client is far from getting is not marked as read, and what was marked ahead is unread
+// again after its connection has broken.
+func TestStalledFetchLeavesMailUnread(t *testing.T) {
+	pipelined := ""
+	for i := range 64 {
+		pipelined += fmt.Sprintf("a FETCH %d BODY[]\r\n", i+1)
+	}
+	for _, commands := range []string{"a FETCH 1:* BODY[]\r\n", pipelined} {
+		k := newKit(t, nil)
+		c := k.openLargeUnread()
+		other := k.login("alice")
+		other.ok("ENABLE IMAP4rev2")
+		other.ok("SELECT INBOX")
+		isUnread := func(n int) bool {
+			return slices.Contains(other.ok(fmt.Sprintf("FETCH %d FLAGS", n)), fmt.Sprintf("* %d FETCH (FLAGS ())", n))
+		}
+
+		var commits atomic.Int64
+		k.mailGroup().Before(func(p cluster.Proposal) error {
+			if storetest.CountChanges(p) > 0 && commits.Add(1) == 1 {
+				c.conn.Close()
+			}
+			return nil
+		})
+		c.send(commands)
+		waittest.Until(t, time.Minute, "the unsent messages to be unread", func() bool { return commits.Load() > 1 && isUnread(5) })
+
+		stalled := k.login("alice")
+		stalled.ok("SELECT INBOX (CONDSTORE)")
+		stalled.send(commands)
+		for !strings.Contains(stalled.line(), "BODY[]") {
+		}
+		if !isUnread(64) {
+			t.Error("the last message is marked as read long before it is sent")
+		}
+		stalled.conn.Close()
 	}
 }
 

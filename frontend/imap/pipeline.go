@@ -1,9 +1,11 @@
 package imap
 
 import (
+	"context"
 	"errors"
 	"os"
 	"slices"
+	"time"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -18,6 +20,9 @@ const (
 	maxPipelineOctets   = 4 << 20   // of messages received, and of responses sent
 	maxPipelineUIDs     = 100       // of a command that joins others
 )
+
+// undoTimeout bounds the wait for taking back a change whose response could not be sent.
+const undoTimeout = 3 * time.Second
 
 // pipeline holds the commands whose changes wait to be committed together (RFC 9051 section
 // 5.5). It ends when the session would wait for input, or a command depends on its outcome.
@@ -37,6 +42,8 @@ type pipeline struct {
 	text     int64
 	reserved int64 // of Server.memory
 	sent     int64 // Writer.Sent at the start
+	// owed estimates the bytes of FETCH responses that wait for the commit of their \Seen.
+	owed int64
 }
 
 // openPipeline returns the session's pipeline, which it starts if there is none. The caller
@@ -54,8 +61,11 @@ func (p *pipeline) willReport(uids mailstore.UIDSet) {
 }
 
 // admits reports whether a command may start before the pipeline has ended. FETCH may send its
-// data at once, so it follows only its like.
+// data at once, so it follows only its like. If it sends them after the commit, no change may join that.
 func (p *pipeline) admits(cmd *command) bool {
+	if p.owed > 0 && !cmd.fetches {
+		return false
+	}
 	return cmd.pipelined && !(cmd.fetches && p.changes)
 }
 
@@ -111,7 +121,7 @@ func (s *clientSession) deferCommand(c *call) error {
 	// NOTIFY and search updates must learn of each change before the next.
 	watches := s.notify != nil || (s.box != nil && len(s.box.contexts) > 0)
 	hasTooMany := p.batch.IsFull() || len(p.calls) >= maxPipelineCommands
-	isTooLarge := p.text > maxPipelineText || p.reserved > maxPipelineOctets || s.w.Sent-p.sent > maxPipelineOctets
+	isTooLarge := p.text > maxPipelineText || p.reserved > maxPipelineOctets || s.w.Sent-p.sent+p.owed > maxPipelineOctets
 	if watches || hasTooMany || isTooLarge {
 		return s.finishPipeline()
 	}
@@ -141,6 +151,7 @@ func (s *clientSession) finishPipeline() error {
 			err = mailstore.ErrNoMailbox // the changes of later commands still need their responses
 		}
 		if err := s.completeCommand(c, err); err != nil {
+			s.abandonCalls(c.ctx, p.calls[i+1:])
 			return err
 		}
 	}
@@ -148,6 +159,22 @@ func (s *clientSession) finishPipeline() error {
 		s.box.sentFlags = nil
 	}
 	return nil
+}
+
+// abandonCalls takes back the \Seen of FETCH commands that will get no responses.
+func (s *clientSession) abandonCalls(ctx context.Context, calls []*call) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
+	var unsent []mailstore.Range
+	var since mailstore.ModSeq
+	for _, c := range calls {
+		if c.storeSeen != nil {
+			stored := c.storeSeen(ctx)
+			unsent = append(unsent, mailstore.UIDSetOf(stored.Changed)...)
+			since = max(since, stored.ModSeq)
+		}
+	}
+	s.revertSeen(ctx, mailstore.MergeRanges(unsent), since)
 }
 
 // recordOwnChange notes that the current command has changed the selected mailbox, at a

@@ -499,6 +499,8 @@ type call struct {
 	// finish is the rest of a command whose change is queued in the pipeline. The frame holds
 	// another command by then.
 	finish func() error
+	// storeSeen is set for a FETCH that stores \Seen before its responses. It waits for that commit.
+	storeSeen func(context.Context) commit.StoreResult
 	// code and text are those of the tagged OK.
 	code goimap.ResponseCode
 	text string
