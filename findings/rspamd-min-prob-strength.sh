@@ -15,10 +15,10 @@ dir=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$dir"' EXIT
 cd "$dir"
 apt-get download -qq rspamd=3.4-1 redis-tools=5:7.0.15-1~deb12u10 2>/dev/null
-for package in *.deb; do dpkg -x "$package" root; done
-ln -s root/usr/bin/redis-check-rdb redis-server # Debian has one program for both
+for package in *.deb; do dpkg -x "$package" tree; done
+ln -s tree/usr/bin/redis-check-rdb redis-server # Debian has one program for both
 ./redis-server --port 0 --unixsocket "$dir/redis.sock" --save '' >/dev/null &
-share=$dir/root/usr/share/rspamd
+share=$dir/tree/usr/share/rspamd
 
 # post sends a message with the words of a vocabulary to a path of the controller.
 post() {
@@ -46,7 +46,7 @@ classifier "bayes" {
 }
 worker "controller" { bind_socket = "$socket"; count = 1; }
 CONF
-	LD_LIBRARY_PATH=$dir/root/usr/lib/rspamd root/usr/bin/rspamd --no-fork --insecure -c "conf$db" \
+	LD_LIBRARY_PATH=$dir/tree/usr/lib/rspamd tree/usr/bin/rspamd --no-fork --insecure -c "conf$db" \
 		--var=DBDIR="$dir" --var=RUNDIR="$dir" --var=LUALIBDIR="$share/lualib" >"log$db" 2>&1 &
 	curl -sf --retry 30 --retry-delay 1 --retry-all-errors --unix-socket "$socket" http://localhost/ping >/dev/null
 	for i in {1..5}; do

@@ -65,7 +65,7 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 	}
 
 	// The classes take turns too, so that the classifier can soon check the lessons.
-	lessons := pool(sample[:]).draw(math.MaxInt)
+	lessons := pool(sample[:]).drawLessons(math.MaxInt)
 	if t.state.isRenewable {
 		err = t.replaceClassifier(ctx, g, lessons)
 	} else {

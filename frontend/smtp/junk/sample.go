@@ -20,9 +20,9 @@ const (
 // pool holds lessons of one class, with a list for each account.
 type pool [][]lesson
 
-// add adds an account's lessons that match. The more accounts there are, the fewer of them can be
+// addLessons adds an account's lessons that match. The more accounts there are, the fewer of them can be
 // drawn, so the pool stays small.
-func (p *pool) add(all []lesson, limit int, match func(lesson) bool) {
+func (p *pool) addLessons(all []lesson, limit int, match func(lesson) bool) {
 	limit = min(limit, 1+4*sampleSize[classWanted]/(1+len(*p)))
 	var chosen []lesson
 	for _, l := range all {
@@ -35,8 +35,8 @@ func (p *pool) add(all []lesson, limit int, match func(lesson) bool) {
 	}
 }
 
-// draw returns up to limit lessons. The lists take turns, so no account gets ahead of the others.
-func (p pool) draw(limit int) []lesson {
+// drawLessons returns up to limit lessons. The lists take turns, so no account gets ahead of the others.
+func (p pool) drawLessons(limit int) []lesson {
 	var drawn []lesson
 	for round := 0; ; round++ {
 		before := len(drawn)
@@ -105,19 +105,19 @@ func (t *Trainer) drawSample(accounts *job.Batch, g *generation) (sample [classe
 		}
 		accounts.Do(id, func(ctx context.Context) error {
 			all, _, err := t.finder.listLessons(ctx, id, 0)
-			wanted.add(all, g.share[classWanted], func(l lesson) bool { return l.class == classWanted })
-			junk.add(all, g.share[classJunk], func(l lesson) bool { return l.class == classJunk && l.basis != uncontested })
-			leftInJunk.add(all, g.share[classJunk], func(l lesson) bool { return l.basis == uncontested })
+			wanted.addLessons(all, g.share[classWanted], func(l lesson) bool { return l.class == classWanted })
+			junk.addLessons(all, g.share[classJunk], func(l lesson) bool { return l.class == classJunk && l.basis != uncontested })
+			leftInJunk.addLessons(all, g.share[classJunk], func(l lesson) bool { return l.basis == uncontested })
 			return err
 		})
 	}
-	sample[classWanted] = wanted.draw(sampleSize[classWanted])
-	sample[classJunk] = junk.draw(sampleSize[classJunk])
+	sample[classWanted] = wanted.drawLessons(sampleSize[classWanted])
+	sample[classJunk] = junk.drawLessons(sampleSize[classJunk])
 
 	// The better the filter is, the less users report, so its own catch must fill the gap. It fills
 	// no more, because it contains the filter's mistakes.
 	gap := max(2*minLearned, len(sample[classWanted])/2) - len(sample[classJunk])
-	sample[classJunk] = append(sample[classJunk], leftInJunk.draw(gap)...)
+	sample[classJunk] = append(sample[classJunk], leftInJunk.drawLessons(gap)...)
 	for class := range classes {
 		if len(sample[class]) >= minLearned {
 			g.fairShare[class] = findFairShare(sample[class])

@@ -275,7 +275,7 @@ func (t *Trainer) teachChanges(ctx context.Context, accounts *job.Batch) error {
 			return nil
 		})
 	}
-	if err := t.teachLessons(ctx, g, found.draw(math.MaxInt)); err != nil {
+	if err := t.teachLessons(ctx, g, found.drawLessons(math.MaxInt)); err != nil {
 		return err
 	}
 	for id, upTo := range examined {
