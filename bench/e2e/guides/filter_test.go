@@ -152,6 +152,7 @@ func TestFilter(t *testing.T) {
 	checkMatches(t, l.check("node1", "! altmail filter setup 2>&1"), "rspamd does not judge")
 	l.await("node1", "journalctl -u altmail-rspamd | grep /missing")
 	must(t, deliverFromStranger("node1", contact, "postmaster@example.se", makeMarkedMessage("text/html")))
+	checkMatches(t, l.check("node1", "chmod 750 /etc/altmail-filter; ! altmail filter setup 2>&1"), "cannot read all of")
 	l.check("node1", "rm -r /etc/altmail-filter")
 
 	l.play(readGuide(t, "docs/filtering.md").section(t, "Change the filter"))
@@ -171,6 +172,7 @@ func (l *lab) addFilterLater() {
 	const setup = "altmail setup --domain example.se --contact " + contact + " --acme-directory none"
 	l.check("node1", "mv /usr/bin/redis-server /root; dpkg -i altmail_*.deb")
 	checkMatches(t, l.check("node1", setup), "^WARNING .*no working spam filter.*apt install rspamd redis-server")
+	checkMatches(t, l.check("node1", setup), "no spam filter; altmail filter setup adds it")
 	l.run("node1", "altmail account add anna@example.se")
 	l.await("node1", "grep junk_filter_missing <(altmail cluster status --json)")
 	l.check("node1", "mv /root/redis-server /usr/bin; dpkg-trigger --no-await /usr/bin/redis-server; dpkg --triggers-only altmail")

@@ -224,7 +224,7 @@ func (n *Node) junkWarnings() (out []condition.Condition) {
 	for _, h := range s.Filters {
 		if h.Failing {
 			out = append(out, kind.New(h.Name,
-				"its %s does not answer, so incoming mail is %s; start the filter (for ours, run altmail filter setup there), or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
+				"its %s does not answer, so incoming mail is %s; restart the filter (for ours, run there: systemctl restart altmail-rspamd; altmail filter setup), or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
 		}
 	}
 	for _, h := range s.Blocklists {

@@ -52,7 +52,7 @@ func (s *Setup) RunFilter(ctx context.Context, file *config.Config) (_ *FilterRe
 }
 
 // prepareFilter is the step of Run for the spam filter. Only a new cluster gets one, because the
-// operator of an older one may have turned it off. A failure is a warning, since mail flows without it.
+// operator of an older one may have turned it off. A failure is a warning, since the node runs without it.
 func (s *Setup) prepareFilter(ctx context.Context, settings config.Junk, isNewCluster bool) {
 	var err error
 	switch {
@@ -62,10 +62,17 @@ func (s *Setup) prepareFilter(ctx context.Context, settings config.Junk, isNewCl
 		s.reportStep("the settings name a mail filter of your own, which stays as it is")
 	case isNewCluster:
 		err = s.connectFilter(ctx, settings)
+	default:
+		s.reportStep("the cluster has no spam filter; altmail filter setup adds it")
 	}
-	if err != nil {
-		s.addWarning("this node has no working spam filter: %v", err)
+	if err == nil {
+		return
 	}
+	if settings.Rspamd != "" && settings.OnFailure == "defer" {
+		s.addWarning("this node defers all incoming mail, because it has no working spam filter: %v", err)
+		return
+	}
+	s.addWarning("this node has no working spam filter: %v", err)
 }
 
 // connectFilter points the cluster's settings to our filter, once that works on this host. On the
@@ -120,12 +127,34 @@ func (s *Setup) checkFilterHost() error {
 	return nil
 }
 
+// checkFilterAdditions returns an error if the filter's user cannot read the operator's configuration,
+// which rspamd would skip in silence.
+func checkFilterAdditions(ctx context.Context) error {
+	const dir = "/etc/altmail-filter"
+	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	find := exec.CommandContext(ctx, "runuser", "-u", "altmail-filter", "--", "find", dir, "!", "-readable")
+	find.Dir = "/"
+	unreadable, err := find.CombinedOutput()
+	if len(unreadable) > 0 {
+		return exit.Errorf(exit.Config, "the user altmail-filter cannot read all of %s; run: "+
+			"chmod -R a+rX %[1]s && systemctl restart altmail-rspamd", dir)
+	}
+	return err
+}
+
 // startFilter starts this host's filter unless it runs, and proves that it judges and learns.
 func (s *Setup) startFilter(ctx context.Context) error {
-	const advice = "journalctl -u altmail-rspamd -u altmail-redis may say why; then run altmail filter setup"
+	const advice = "journalctl -u altmail-rspamd -u altmail-redis may say why; " +
+		"then run: systemctl restart altmail-rspamd && altmail filter setup"
 	if err := s.checkFilterHost(); err != nil {
 		return err
 	}
+	if err := checkFilterAdditions(ctx); err != nil {
+		return err
+	}
+	s.reportStep("rspamd and Redis are installed; their first start can take a minute")
 	start := exec.CommandContext(ctx, "systemctl", "start", "altmail-redis.service", "altmail-rspamd.service")
 	if out, err := start.CombinedOutput(); err != nil {
 		return fmt.Errorf("start the filter: %w: %s; %s", err, strings.TrimSpace(string(out)), advice)
