@@ -38,8 +38,10 @@ type generation struct {
 	classifier string
 	// share bounds the lessons of one account, and so does fairShare, which depends on the other accounts.
 	share, fairShare [classes]int
-	// isIncomplete is set once a lesson has been left out that a renewal might teach.
-	isIncomplete bool
+	// needsEarlyRenewal is set once a lesson has been left out that a renewal might teach.
+	needsEarlyRenewal bool
+	// isSuspect is set once an account has been mostly wrong after the sample.
+	isSuspect bool
 	// avoidsBucket is set once the bucket has failed, so that only one lesson waits for it.
 	avoidsBucket bool
 
@@ -53,8 +55,21 @@ type generation struct {
 
 // teacher counts the lessons of one account.
 type teacher struct {
-	offered, disputed [classes]int
-	failures          int
+	offered, disputed, declined [classes]int
+	isExcluded                  bool
+	failures                    int
+}
+
+// isMostlyWrong reports whether the classifier has disagreed with many lessons of one class, and with
+// at least two thirds of them.
+func (t *teacher) isMostlyWrong() bool {
+	for class := range classes {
+		against := t.disputed[class] + t.declined[class]
+		if t.disputed[class] >= maxDisputed && against >= 2*maxDisputed && 3*against >= 2*t.offered[class] {
+			return true
+		}
+	}
+	return false
 }
 
 func newGeneration(state classifierState, examined map[mailstore.AccountID]mailstore.ModSeq, now time.Time) *generation {
@@ -89,7 +104,7 @@ func (g *generation) findTeacher(id mailstore.AccountID) *teacher {
 func (g *generation) admitLesson(l lesson) bool {
 	class, isKnown := g.taught[messageKey{l.account, l.content}]
 	from := g.findTeacher(l.account)
-	if (isKnown && class == l.class) || from.failures >= maxFailures {
+	if (isKnown && class == l.class) || from.isExcluded || from.failures >= maxFailures {
 		return false
 	}
 	extra, extraOfAccount := 0, 0
@@ -100,7 +115,7 @@ func (g *generation) admitLesson(l lesson) bool {
 		return false
 	}
 	if g.offered[l.class] >= sampleSize[l.class]+extra {
-		g.isIncomplete = g.isIncomplete || l.basis == reported
+		g.needsEarlyRenewal = g.needsEarlyRenewal || l.basis == reported
 		return false
 	}
 	return from.offered[l.class] < g.fairShare[l.class]+extraOfAccount
@@ -110,8 +125,37 @@ func (g *generation) admitLesson(l lesson) bool {
 func (g *generation) recordLesson(l lesson, result lessonResult) {
 	g.taught[messageKey{l.account, l.content}] = l.class
 	g.offered[l.class]++
-	g.findTeacher(l.account).offered[l.class]++
+	from := g.findTeacher(l.account)
+	from.offered[l.class]++
 	if result == learned {
 		g.learned[l.class]++
 	}
+	if result == declined && l.basis != uncontested {
+		from.declined[l.class]++
+	}
+	// Only a sample can show who is wrong, because there the accounts take turns.
+	if g.classifier == activeClassifier && from.isMostlyWrong() {
+		g.isSuspect = true
+	}
+}
+
+// excludeMostlyWrong returns the accounts whose lessons were mostly wrong. If there are any, the
+// generation starts over without them.
+func (g *generation) excludeMostlyWrong() (excluded []mailstore.AccountID) {
+	for id, from := range g.teachers {
+		if from.isMostlyWrong() {
+			excluded = append(excluded, id)
+		}
+	}
+	if excluded == nil {
+		return nil
+	}
+	clear(g.taught)
+	clear(g.teachers)
+	g.offered = [classes]int{}
+	g.learned = [classes]int{}
+	for _, id := range excluded {
+		g.findTeacher(id).isExcluded = true
+	}
+	return excluded
 }

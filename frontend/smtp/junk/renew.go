@@ -12,7 +12,7 @@ import (
 
 const (
 	// renewalInterval is the usual time between two renewals, and earlyRenewal the time after one
-	// that has left lessons out.
+	// that needs it sooner.
 	renewalInterval = 24 * time.Hour
 	earlyRenewal    = time.Hour
 )
@@ -31,7 +31,10 @@ func (t *Trainer) isRenewalDue() bool {
 	if !t.state.isRenewable { // nothing is erased, and each renewal gives every account a new share
 		return age >= renewalInterval
 	}
-	return age >= t.findRenewalInterval() || (t.current.isIncomplete && age >= earlyRenewal)
+	if t.current.isSuspect && t.cfg.Now().Sub(t.suspectRenewed) >= earlyRenewal {
+		return true
+	}
+	return age >= t.findRenewalInterval() || (t.current.needsEarlyRenewal && age >= earlyRenewal)
 }
 
 // renewClassifier teaches a new sample of stored mail. With our configuration, the result replaces the
@@ -55,7 +58,7 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 	}
 	g := newGeneration(t.state, examined, t.cfg.Now())
 	g.groups = len(groups)
-	g.isIncomplete = !isCurrent
+	g.needsEarlyRenewal = !isCurrent
 	sample, err := t.drawSample(accounts, g)
 	if err != nil {
 		return err
@@ -73,6 +76,9 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 	}
 	if err != nil {
 		return err
+	}
+	if t.current != nil && t.current.isSuspect {
+		t.suspectRenewed = g.begun
 	}
 	t.current = g
 	t.refillDeadline = time.Time{}
@@ -115,11 +121,20 @@ type notCurrentError struct{ error }
 // replaceClassifier teaches lessons to an empty classifier, and then lets that one judge.
 func (t *Trainer) replaceClassifier(ctx context.Context, g *generation, lessons []lesson) error {
 	name := strconv.FormatInt(g.begun.UnixNano(), 10)
-	if err := t.controller.beginGeneration(ctx, name); err != nil {
+	teachAnew := func() error {
+		if err := t.controller.beginGeneration(ctx, name); err != nil {
+			return err
+		}
+		return t.teachLessons(ctx, g, lessons)
+	}
+	if err := teachAnew(); err != nil {
 		return err
 	}
-	if err := t.teachLessons(ctx, g, lessons); err != nil {
-		return err
+	if excluded := g.excludeMostlyWrong(); excluded != nil {
+		t.cfg.Log.Info("junk: accounts whose lessons contradict the others are left out until the next renewal", "accounts", excluded)
+		if err := teachAnew(); err != nil {
+			return err
+		}
 	}
 	g.classifier = activeClassifier
 	if canJudge(t.state.learned) && !canJudge(g.learned) && t.mayKeepClassifier() {

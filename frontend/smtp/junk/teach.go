@@ -47,7 +47,7 @@ func (t *Trainer) teachLesson(ctx context.Context, g *generation, l lesson) (les
 		return skipped, nil
 	case err != nil:
 		g.avoidsBucket = g.avoidsBucket || errors.Is(err, mailstore.ErrBucket) || errors.Is(err, context.DeadlineExceeded)
-		g.isIncomplete = true
+		g.needsEarlyRenewal = true
 		t.recordFailure(g, l, err)
 		return skipped, nil
 	case len(text) == 0:

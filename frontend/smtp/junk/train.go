@@ -94,6 +94,8 @@ type Trainer struct {
 	state         classifierState
 	stateRead     time.Time   // zero if the state is in doubt
 	current       *generation // nil while the classifier needs a sample
+	// suspectRenewed is when a suspect generation was last replaced. Users can cause that, so it has a bound.
+	suspectRenewed time.Time
 
 	refillDeadline time.Time
 	mail           mailHold

@@ -261,16 +261,28 @@ func TestInfluenceIsBounded(t *testing.T) {
 	s.copy(s.anna, "INBOX", "Junk", true)
 	s.expectCounts(500, 275)
 
-	s.storeMany(s.bo, "Archive", "spam", "", 60)
-	s.storeMany(s.bo, "Junk", "good", "", 60)
+	s.storeMany(s.bo, "Archive", "spam", "", 40)
+	s.storeMany(s.bo, "Junk", "good", "", 40)
 	s.expectCounts(525, 300)
 	s.store(s.bo, "Archive", "unclear", "")
 	s.store(s.bo, "Junk", "spam", "")
 	s.expectCounts(525, 301)
+}
 
+func TestMostlyWrongAccountIsLeftOut(t *testing.T) {
+	s := newSchool(t, &fakeController{judges: true})
+	s.storeEnough()
+	s.storeMany(s.bo, "Archive", "spam", "", 60)
+	s.expectCounts(200, 200)
+	s.store(s.bo, "Junk", "spam", "")
+	s.expectCounts(200, 200)
+
+	// The next such account causes no renewal before an hour has passed.
+	s.storeMany(s.Account("cleo@example.org", "secret"), "Junk", "good", "", 60)
+	s.expectCounts(200, 225)
 	s.expungeAll(s.bo, "Archive")
-	s.restartNode()
-	s.expectCounts(400, 276)
+	s.Advance(earlyRenewal)
+	s.expectCounts(200, 201)
 }
 
 func TestNoAccountOutweighsTheOthers(t *testing.T) {
@@ -320,8 +332,8 @@ func TestAllAccountsTogetherAreBounded(t *testing.T) {
 				g.recordLesson(l, learned)
 			}
 		}
-		if g.learned[classJunk] != c.want || g.isIncomplete != (c.basis == reported) {
-			t.Errorf("%d lessons, want %d; incomplete: %v", g.learned[classJunk], c.want, g.isIncomplete)
+		if g.learned[classJunk] != c.want || g.needsEarlyRenewal != (c.basis == reported) {
+			t.Errorf("%d lessons, want %d; early renewal: %v", g.learned[classJunk], c.want, g.needsEarlyRenewal)
 		}
 	}
 }
