@@ -147,6 +147,9 @@ func formatParsedPart(x *message.Index, i int) string {
 	case message.Leaf:
 		return fmt.Sprintf("%d;", part.Body.Len)
 	case message.Message:
+		if part.Is("message", "global") && string(part.Encoding) == "base64" { // an attachment in IMAP4rev1
+			return fmt.Sprintf("%d;", part.Body.Len)
+		}
 		return "[" + formatParsedPart(x, part.Child) + "]"
 	}
 	text := "("
