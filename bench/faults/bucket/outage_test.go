@@ -88,6 +88,23 @@ func (m *maildir) listMail() (names []string) {
 	return names
 }
 
+// awaitEmptySegments waits until no node has a body in its files. The status no longer counts a
+// body once it is freed, but a node that restarts before the erasure finds it again and serves it.
+func (c *cluster) awaitEmptySegments() {
+	c.t.Helper()
+	const maxSize = 1000 // more than a segment's header, and less than any body of the ledger
+	for _, n := range c.Nodes {
+		c.await("empty segments at "+n.Name, func() error {
+			return filepath.Walk(filepath.Join(n.DataDir, "bodies"), func(path string, file os.FileInfo, err error) error {
+				if err != nil || filepath.Ext(path) != ".seg" {
+					return err
+				}
+				return expect(file.Size() <= maxSize, "%s has %d bytes", path, file.Size())
+			})
+		})
+	}
+}
+
 // TestOutage takes the store away. Only commands that need an offloaded body fail (O1), and they
 // say that the failure is temporary.
 func TestOutage(t *testing.T) {
@@ -98,6 +115,7 @@ func TestOutage(t *testing.T) {
 	full := c.newMaildir(c.Nodes[0])
 	c.await("the first synchronization", full.synchronize)
 	c.awaitOffloaded()
+	c.awaitEmptySegments()
 	c.run("bucket", "set", "--after", "1d")
 
 	for _, outage := range []struct {
