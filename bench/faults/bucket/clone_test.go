@@ -17,7 +17,6 @@ import (
 
 	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/bench/lab/garage"
 )
 
 // relay forwards the connections of l until the test ends, and returns its address.
@@ -51,7 +50,7 @@ func (c *cluster) copyCluster() *cluster {
 	c.t.Cleanup(clone.stopNodes)
 	host, err := network.AddHost("clone")
 	c.must(err)
-	endpoint := c.store.Nodes[0].Endpoint
+	endpoint := c.store.Endpoint
 	l, err := host.Listen(endpoint)
 	c.must(err)
 	c.relay(l, func() (net.Conn, error) { return net.Dial("tcp", endpoint) })
@@ -77,7 +76,7 @@ func (c *cluster) copyCluster() *cluster {
 // it expunged for garbage, and the other still needs them. So only one history may own a
 // prefix (O6).
 func TestClone(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	c := startCluster(t, lab.Launch{})
 	c.deliverMail(c.mail, 12)
 	objects, names := c.awaitObjects(), c.mail.listStored()
 	c.killAll()

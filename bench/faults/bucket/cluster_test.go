@@ -21,8 +21,8 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/bench/lab/garage"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/bench/lab/s3"
 )
 
 var (
@@ -61,22 +61,26 @@ type cluster struct {
 	*lab.Cluster
 	t     *testing.T
 	ctx   context.Context
-	store *garage.Cluster
+	store *store
 	mail  *ledger // of the first account
 	began time.Time
+
+	credential, identity string // the files of its backup grant
 }
 
-// startCluster takes EraseWithin and LogEntries from l.
-func startCluster(t *testing.T, o garage.Options, l lab.Launch) *cluster {
+// startCluster makes the test parallel, and starts a store and a cluster. It takes EraseWithin and
+// LogEntries from l.
+func startCluster(t *testing.T, l lab.Launch) *cluster {
 	t.Parallel()
-	c := &cluster{t: t, ctx: t.Context(), began: time.Now()}
+	return startClusterOn(t, startStore(t), l)
+}
+
+// startClusterOn starts a cluster that offloads to a running store.
+func startClusterOn(t *testing.T, s *store, l lab.Launch) *cluster {
+	c := &cluster{t: t, ctx: t.Context(), store: s, began: time.Now()}
 	ctx, cancel := context.WithTimeout(c.ctx, patience)
 	defer cancel()
 	var err error
-	o.Dir = t.TempDir()
-	c.store, err = garage.Start(ctx, o)
-	c.must(err)
-	t.Cleanup(func() { c.must(c.store.Stop()) })
 	l.Bin, l.Dir, l.Nodes, l.MailGroups, l.Plain, l.EraseWithin = *program, t.TempDir(), 3, 1, true, cmp.Or(l.EraseWithin, eraseWithin)
 	c.Cluster, err = l.Start(ctx)
 	c.must(err)
@@ -84,7 +88,10 @@ func startCluster(t *testing.T, o garage.Options, l lab.Launch) *cluster {
 	c.mail = newLedger(c.Account)
 	id, err := age.GenerateX25519Identity()
 	c.must(err)
-	c.run("backup", "grant", "add", "test", "--recipient", id.Recipient().String(), "--out", filepath.Join(t.TempDir(), "credential"))
+	c.credential = filepath.Join(t.TempDir(), "credential")
+	c.identity = filepath.Join(t.TempDir(), "identity")
+	c.must(os.WriteFile(c.identity, []byte(id.String()+"\n"), 0o600))
+	c.run("backup", "grant", "add", "test", "--recipient", id.Recipient().String(), "--out", c.credential)
 	c.run("bucket", "attach", c.store.Address(""), "--s3-keys", c.store.KeyFile, "--after", "0s", "--min-size", "1")
 	return c
 }
@@ -238,7 +245,7 @@ func (c *cluster) mustListBodies() []string {
 
 func (c *cluster) readObject(key string) []byte {
 	c.t.Helper()
-	o, err := c.store.Client().GetObject(c.ctx, garage.Bucket, key, minio.GetObjectOptions{})
+	o, err := c.store.Client.GetObject(c.ctx, s3.Bucket, key, minio.GetObjectOptions{})
 	c.must(err)
 	data, err := io.ReadAll(o)
 	c.must(errors.Join(err, o.Close()))

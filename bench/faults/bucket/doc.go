@@ -1,3 +1,3 @@
-// Package bucket tests offloading with real nodes and a real Garage cluster. The tests have the
-// tag e2e and need root. docs/design/testing.md describes them.
+// Package bucket tests offloading and backup with real nodes and a real store, which is Garage or
+// Ceph. The tests have the tag e2e and need root. docs/design/testing.md describes them.
 package bucket

@@ -14,7 +14,6 @@ import (
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
-	"altmail.se/altmail/bench/lab/garage"
 )
 
 func (c *cluster) addAccount(name string) *ledger {
@@ -36,7 +35,7 @@ func (c *cluster) scanFiles(path string, atLeast int64, needles ...faults.Needle
 // TestNoiseAndErasure checks that the bucket sees only sealed data (O9), and that deleted mail
 // leaves it (O10).
 func TestNoiseAndErasure(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	c := startCluster(t, lab.Launch{})
 	closed := c.addAccount("quixoticzephyr")
 	c.deliverMail(c.mail, 8)
 	kept := c.awaitObjects()
@@ -65,7 +64,9 @@ func TestNoiseAndErasure(t *testing.T) {
 		c.must(os.WriteFile(filepath.Join(objects, strings.ReplaceAll(key, "/", "_")), c.readObject(key), 0o600))
 	}
 	c.scanFiles(objects, 300_000, needles...)
-	c.scanFiles(filepath.Dir(c.store.Nodes[0].DataDir), 300_000, needles...)
+	if !*useCeph { // its disk is too large to search
+		c.scanFiles(c.store.dir, 300_000, needles...)
+	}
 	secret := faults.Needle{What: "the bucket's secret key", Bytes: []byte(c.store.SecretKey)}
 	for _, n := range c.Nodes {
 		c.scanFiles(n.DataDir, 50_000, append(needles, secret)...)

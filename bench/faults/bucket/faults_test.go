@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/garage"
+	"altmail.se/altmail/bench/lab/s3"
 )
 
 // awaitUpload waits for an object that is not in the bucket yet.
@@ -32,14 +33,16 @@ func (c *cluster) awaitUpload() {
 
 // TestStoreFaults kills one node of the store, which must change nothing, and then its majority.
 func TestStoreFaults(t *testing.T) {
-	c := startCluster(t, garage.Options{}, lab.Launch{})
+	t.Parallel()
+	nodes, s := startGarage(t, garage.Options{})
+	c := startClusterOn(t, s, lab.Launch{})
 	stop := c.startLoad()
 	for round := range *rounds {
 		c.awaitUpload()
-		c.must(c.store.Nodes[1+round%2].Kill())
+		c.must(nodes[1+round%2].Kill())
 		c.awaitMarks(2)
 		c.awaitUpload()
-		c.must(c.store.Nodes[[]int{2, 0}[round%2]].Kill()) // first not the endpoint, then it
+		c.must(nodes[[]int{2, 0}[round%2]].Kill()) // first not the endpoint, then it
 		c.awaitWarning("bucket_unreachable")
 		c.must(c.store.Restart(c.ctx))
 	}
@@ -51,7 +54,7 @@ func TestStoreFaults(t *testing.T) {
 // TestLeaderFaults takes away leaders whose uploads wait for their read-back. The paused one
 // returns when its successor has offloaded the same bodies under other names.
 func TestLeaderFaults(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	c := startCluster(t, lab.Launch{})
 	stop := c.startLoad()
 	for range *rounds {
 		leader := c.findLeader()
@@ -89,7 +92,9 @@ func TestFullStore(t *testing.T) {
 		})
 		disks = append(disks, dir)
 	}
-	c := startCluster(t, garage.Options{DataDirs: disks}, lab.Launch{})
+	t.Parallel()
+	_, s := startGarage(t, garage.Options{DataDirs: disks})
+	c := startClusterOn(t, s, lab.Launch{})
 	c.deliverMail(c.mail, 10)
 	c.awaitOffloaded()
 	for _, dir := range disks {
@@ -114,7 +119,7 @@ func TestFullStore(t *testing.T) {
 
 func (c *cluster) writeObject(key string, data []byte) {
 	c.t.Helper()
-	_, err := c.store.Client().PutObject(c.ctx, garage.Bucket, key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableContentSha256: true})
+	_, err := c.store.Client.PutObject(c.ctx, s3.Bucket, key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableContentSha256: true})
 	c.must(err)
 }
 
@@ -122,7 +127,7 @@ func (c *cluster) writeObject(key string, data []byte) {
 // others can be read, and the status names the objects and the remedy. A failed read means only
 // "unavailable" (O8).
 func TestDamagedObjects(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	c := startCluster(t, lab.Launch{})
 	c.deliverMail(c.mail, 16)
 	keys, saved := c.awaitObjects(), map[string][]byte{}
 	for _, key := range keys {
@@ -136,7 +141,7 @@ func TestDamagedObjects(t *testing.T) {
 	}
 
 	// The sweep finds a deleted object without a reader.
-	c.must(c.store.Client().RemoveObject(c.ctx, garage.Bucket, keys[0], minio.RemoveObjectOptions{}))
+	c.must(c.store.Client.RemoveObject(c.ctx, s3.Bucket, keys[0], minio.RemoveObjectOptions{}))
 	c.awaitWarning("bucket_objects_missing")
 	flipBit(keys[1], 200)
 	c.writeObject(keys[2], saved[keys[2]][:1000])

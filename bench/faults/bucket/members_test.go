@@ -14,7 +14,6 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
-	"altmail.se/altmail/bench/lab/garage"
 )
 
 // measureBodies returns the disk space that a node's body store takes, in bytes.
@@ -46,7 +45,7 @@ func (c *cluster) offloadWithout(absent *lab.Node, deliveries int) bool {
 // TestLogCatchUp has a node replay deliveries whose bodies no member has any more. The longer
 // erase_within keeps the entries in the log.
 func TestLogCatchUp(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{EraseWithin: 6 * time.Minute})
+	c := startCluster(t, lab.Launch{EraseWithin: 6 * time.Minute})
 	c.run("bucket", "set", "--after", "1d")
 	c.deliverMail(c.mail, 5)
 	if c.offloadWithout(c.Nodes[2], 10) {
@@ -59,7 +58,7 @@ func TestLogCatchUp(t *testing.T) {
 // TestMembers lets a node miss the offloading, and adds a node and a group. No member has the
 // offloaded bodies any more, and none may take them for lost or expunged (O7).
 func TestMembers(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{LogEntries: 64})
+	c := startCluster(t, lab.Launch{LogEntries: 64})
 	c.run("bucket", "set", "--after", "1d")
 	c.deliverMail(c.mail, 40)
 	before, err := measureBodies(c.Nodes[0])
@@ -82,15 +81,14 @@ func TestMembers(t *testing.T) {
 	}
 
 	// The install and the join have brought what lists need.
-	store := c.store.Nodes[0]
-	c.must(store.Kill())
+	c.must(c.store.Stop())
 	c.serve(c.killAll()...) // empties the caches
 	for _, n := range c.Nodes {
 		c.await("the list at "+n.Name, func() error {
 			return c.mail.useInbox(n, patience, func(conn *client.IMAP) error { return c.mail.verifyList(t, conn) })
 		})
 	}
-	c.must(store.Restart(c.ctx))
+	c.must(c.store.Restart(c.ctx))
 	c.awaitHealthy()
 
 	c.run("cluster", "add-group")
@@ -110,7 +108,7 @@ func TestMembers(t *testing.T) {
 
 // TestDetach kills the leader during a detach. It returns after the objects are deleted.
 func TestDetach(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	c := startCluster(t, lab.Launch{})
 	c.deliverMail(c.mail, 40)
 	// A withheld object keeps the detach from ending before the kill.
 	withheld := c.awaitObjects()[0]
@@ -128,7 +126,7 @@ func TestDetach(t *testing.T) {
 		marks, err := c.store.ListMarks(c.ctx)
 		return errors.Join(err, expect(len(marks)+len(c.mustListBodies()) == 0, "marks %q, objects %q", marks, c.mustListBodies()))
 	})
-	c.must(errors.Join(c.store.Stop(), os.RemoveAll(c.store.Nodes[0].DataDir)))
+	c.must(errors.Join(c.store.Stop(), os.RemoveAll(c.store.dir)))
 	c.serve(leader)
 	c.awaitHealthy()
 	c.verifyMail(c.mail)

@@ -20,7 +20,6 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
-	"altmail.se/altmail/bench/lab/garage"
 )
 
 // maildir is a directory that mbsync keeps equal to the INBOX, in both directions.
@@ -108,8 +107,7 @@ func (c *cluster) awaitEmptySegments() {
 // TestOutage takes the store away. Only commands that need an offloaded body fail (O1), and they
 // say that the failure is temporary.
 func TestOutage(t *testing.T) {
-	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
-	store := c.store.Nodes[0]
+	c := startCluster(t, lab.Launch{})
 	c.deliverMail(c.mail, 24)
 	old := c.mail.listStored()
 	full := c.newMaildir(c.Nodes[0])
@@ -123,8 +121,8 @@ func TestOutage(t *testing.T) {
 		begin func() error
 		end   func() error
 	}{
-		{"paused", store.Pause, store.Resume},
-		{"killed", store.Kill, func() error { return store.Restart(c.ctx) }},
+		{"paused", c.store.Pause, c.store.Resume},
+		{"killed", c.store.Stop, func() error { return c.store.Restart(c.ctx) }},
 	} {
 		// The restart empties the caches. One node also loses its search index.
 		killed := c.killAll()

@@ -19,19 +19,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
-
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/bench/lab/s3"
 	"altmail.se/altmail/cluster/ports"
 )
 
 const (
-	// Bucket is the name of the cluster's only bucket.
-	Bucket = "mail"
-	// Region is the cluster's S3 region.
-	Region = "garage"
-
+	region           = "garage"
 	installedProgram = "/opt/altmail-peers/garage/bin/garage" // by .ci/run
 	startTime        = time.Minute
 )
@@ -67,19 +61,15 @@ type Options struct {
 // Cluster is a running Garage cluster with one bucket. By default it syncs data and
 // metadata before it answers. Its processes end when this program dies.
 type Cluster struct {
+	// Access names the first node, so clients lose the store with that node.
+	*s3.Access
 	Nodes []*Node
-	// KeyFile is the path of the bucket's keys, in the form that --s3-keys takes.
-	KeyFile              string
-	AccessKey, SecretKey string
 }
 
 // Node is one Garage process. Its methods may be called concurrently.
 type Node struct {
-	Endpoint string // HOST:PORT of the S3 API, without TLS
-	DataDir  string
-	// Client reads, writes, lists and deletes objects in Bucket through this node. It
-	// does not retry.
-	Client *minio.Client
+	*s3.Access
+	DataDir string
 
 	program, dir, config string
 
@@ -96,11 +86,7 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTime)
 	defer cancel()
-	c := &Cluster{
-		KeyFile:   filepath.Join(o.Dir, "s3-keys.json"),
-		AccessKey: "GK" + randomHex(12),
-		SecretKey: randomHex(32),
-	}
+	c := &Cluster{}
 	if err := c.configureNodes(o); err != nil {
 		return nil, err
 	}
@@ -140,30 +126,29 @@ func (c *Cluster) configureNodes(o Options) error {
 		return err
 	}
 	rpcSecret := randomHex(32)
+	accessKey := "GK" + randomHex(12)
+	secretKey := randomHex(32)
 	for i := range o.Nodes {
-		n := &Node{Endpoint: addrs[2*i], program: program, dir: filepath.Join(o.Dir, fmt.Sprintf("garage%d", i+1))}
+		n := &Node{program: program, dir: filepath.Join(o.Dir, fmt.Sprintf("garage%d", i+1))}
 		n.DataDir = n.path("data")
 		if o.DataDirs != nil {
 			n.DataDir = o.DataDirs[i]
 		}
-		n.Client, err = minio.New(n.Endpoint, &minio.Options{
-			Creds:      credentials.NewStaticV4(c.AccessKey, c.SecretKey, ""),
-			Region:     Region,
-			MaxRetries: 1,
-		})
-		if err != nil {
-			return err
-		}
 		if err := os.MkdirAll(n.dir, 0o700); err != nil {
 			return err
 		}
-		n.config = fmt.Sprintf(nodeConfig, n.path("meta"), n.DataDir, o.Nodes, addrs[2*i+1], rpcSecret, !o.NoSync, Region, n.Endpoint)
+		n.Access, err = s3.NewAccess(o.Dir, addrs[2*i], region, accessKey, secretKey)
+		if err != nil {
+			return err
+		}
+		n.config = fmt.Sprintf(nodeConfig, n.path("meta"), n.DataDir, o.Nodes, addrs[2*i+1], rpcSecret, !o.NoSync, region, n.Endpoint)
 		if err := os.WriteFile(n.path("garage.toml"), []byte(n.config), 0o600); err != nil {
 			return err
 		}
 		c.Nodes = append(c.Nodes, n)
 	}
-	return os.WriteFile(c.KeyFile, fmt.Appendf(nil, "{\"access_key\": %q, \"secret_key\": %q}\n", c.AccessKey, c.SecretKey), 0o600)
+	c.Access = c.Nodes[0].Access
+	return nil
 }
 
 // formCluster starts and connects the nodes, and creates the key and the bucket.
@@ -208,44 +193,19 @@ func (c *Cluster) formCluster(ctx context.Context) error {
 	// Garage takes the key only as an argument. It is random and works only on loopback.
 	if err := c.Nodes[0].runSteps(ctx, [][]string{
 		{"key", "import", "--yes", c.AccessKey, c.SecretKey},
-		{"bucket", "create", Bucket},
-		{"bucket", "allow", "--read", "--write", Bucket, "--key", c.AccessKey},
+		{"bucket", "create", s3.Bucket},
+		{"bucket", "allow", "--read", "--write", s3.Bucket, "--key", c.AccessKey},
 	}); err != nil {
 		return err
 	}
 	return c.eachNode(func(n *Node) error { return n.waitForBucket(ctx) })
 }
 
-// Address returns the address of a folder in the bucket, or of the whole bucket if
-// folder is empty. It names the first node, so clients lose the store with that node.
-func (c *Cluster) Address(folder string) string { return c.Nodes[0].Address(folder) }
+// Pause freezes every node.
+func (c *Cluster) Pause() error { return c.eachNode((*Node).Pause) }
 
-// Client returns the first node's client.
-func (c *Cluster) Client() *minio.Client { return c.Nodes[0].Client }
-
-// ListBodies returns the keys of the offloaded bodies that begin with prefix.
-func (c *Cluster) ListBodies(ctx context.Context, prefix string) ([]string, error) {
-	return c.listKeys(ctx, prefix, false)
-}
-
-// ListMarks returns the keys of the marks by which a cluster shows that it owns its folder. Only
-// one history may own a prefix (O6).
-func (c *Cluster) ListMarks(ctx context.Context) ([]string, error) {
-	return c.listKeys(ctx, "", true)
-}
-
-func (c *Cluster) listKeys(ctx context.Context, prefix string, marks bool) ([]string, error) {
-	var keys []string
-	for o := range c.Client().ListObjectsIter(ctx, Bucket, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
-		if o.Err != nil {
-			return nil, o.Err
-		}
-		if strings.Contains(o.Key, "/owner/") == marks {
-			keys = append(keys, o.Key)
-		}
-	}
-	return keys, nil
-}
+// Resume continues the paused nodes.
+func (c *Cluster) Resume() error { return c.eachNode((*Node).Resume) }
 
 // Stop kills every node. The directories stay, and Restart continues with them.
 func (c *Cluster) Stop() error { return c.eachNode((*Node).Kill) }
@@ -272,11 +232,6 @@ func (c *Cluster) eachNode(f func(*Node) error) error {
 	}
 	wg.Wait()
 	return errors.Join(errs...)
-}
-
-// Address is like Cluster.Address, but names this node.
-func (n *Node) Address(folder string) string {
-	return strings.TrimSuffix("s3+http://"+n.Endpoint+"/"+Bucket+"/"+folder, "/") + "?region=" + Region
 }
 
 // Kill ends the node immediately, also if it is paused, and waits until it has exited.
@@ -373,12 +328,7 @@ func (n *Node) sendSignal(s syscall.Signal) error {
 
 // waitForBucket waits for a listing, which needs the key, the bucket and a majority.
 func (n *Node) waitForBucket(ctx context.Context) error {
-	return n.retry(ctx, func() error {
-		for o := range n.Client.ListObjectsIter(ctx, Bucket, minio.ListObjectsOptions{MaxKeys: 1}) {
-			return o.Err
-		}
-		return ctx.Err()
-	})
+	return n.retry(ctx, func() error { return n.CheckBucket(ctx) })
 }
 
 // retry calls try until it succeeds, the node exits or ctx ends.

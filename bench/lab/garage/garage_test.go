@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
+
+	"altmail.se/altmail/bench/lab/s3"
 )
 
 func must(t *testing.T, err error) {
@@ -31,10 +33,10 @@ func startWithObject(t *testing.T, o Options) (*Cluster, func(context.Context, *
 	t.Cleanup(func() { must(t, c.Stop()) })
 	want := make([]byte, 100_000)
 	rand.Read(want)
-	_, err = c.Client().PutObject(t.Context(), Bucket, "object", bytes.NewReader(want), int64(len(want)), minio.PutObjectOptions{})
+	_, err = c.Client.PutObject(t.Context(), s3.Bucket, "object", bytes.NewReader(want), int64(len(want)), minio.PutObjectOptions{})
 	must(t, err)
 	return c, func(ctx context.Context, n *Node) error {
-		r, err := n.Client.GetObject(ctx, Bucket, "object", minio.GetObjectOptions{})
+		r, err := n.Client.GetObject(ctx, s3.Bucket, "object", minio.GetObjectOptions{})
 		if err != nil {
 			return err
 		}
