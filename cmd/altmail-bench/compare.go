@@ -167,7 +167,7 @@ func commandLine(args []string) string {
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(args[i], "=")
 		switch name {
-		case "--bin", "--out", "--scratch", "--resume", "--peer-root", "--write-results":
+		case "--bin", "--keep", "--out", "--scratch", "--resume", "--peer-root", "--write-results":
 			if !whole {
 				i++
 			}

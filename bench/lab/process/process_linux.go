@@ -20,3 +20,12 @@ func childAttr() *syscall.SysProcAttr {
 func setTimerSlack(d time.Duration) error {
 	return os.NewSyscallError("prctl", unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(d), 0, 0, 0))
 }
+
+// ReadCPU returns the CPU time of a process without its children. Unlike Stat.CPU, it is not rounded
+// to a Tick.
+func ReadCPU(pid int) (time.Duration, error) {
+	clock := int32(^pid<<3 | 2) // as clock_getcpuclockid(3) computes it
+	var used unix.Timespec
+	err := unix.ClockGettime(clock, &used)
+	return time.Duration(used.Nano()), err
+}

@@ -3,6 +3,7 @@
 package process
 
 import (
+	"errors"
 	"syscall"
 	"time"
 )
@@ -11,3 +12,6 @@ func childAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: tru
 
 // setTimerSlack does nothing: only Linux has timer slack.
 func setTimerSlack(time.Duration) error { return nil }
+
+// ReadCPU needs Linux.
+func ReadCPU(int) (time.Duration, error) { return 0, errors.ErrUnsupported }

@@ -103,3 +103,17 @@ func TreeCPU(roots ...int) (sum time.Duration) {
 	}
 	return sum
 }
+
+// ReadMemory returns a field of /proc/PID/status in bytes, such as VmRSS.
+func ReadMemory(pid int, field string) (int64, error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(status), "\n"+field+":")
+	var kibibytes int64
+	if _, err := fmt.Sscanf(rest, "%d kB", &kibibytes); err != nil {
+		return 0, fmt.Errorf("%s of process %d: %w", field, pid, err)
+	}
+	return kibibytes << 10, nil
+}

@@ -1,0 +1,209 @@
+package population
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/stripe"
+)
+
+// stepTime limits each wait for the nodes.
+const stepTime = 30 * time.Minute
+
+// site is a cluster in a scratch directory. All requests go to its first node.
+type site struct {
+	accounts int
+	cluster  *lab.Cluster
+	first    *lab.Node
+	resolver *dns.Server
+	admin    adminpbconnect.AdminClient
+	web      *http.Client
+	log      io.Writer
+	began    time.Time
+}
+
+// withSite calls work with a site whose first node is configured but has no data. It then kills the
+// nodes and removes their directory, which it has made in scratch.
+func withSite(ctx context.Context, bin, scratch string, accounts int, log io.Writer, work func(*site) error) (err error) {
+	dir, err := os.MkdirTemp(scratch, "altmail-growth-")
+	if err != nil {
+		return err
+	}
+	s := &site{accounts: accounts, log: log, began: time.Now()}
+	s.cluster = &lab.Cluster{Bin: bin, Dir: dir, Launch: lab.Launch{DefaultCache: true, Settings: s.formatSettings}}
+	defer func() { err = errors.Join(err, s.close()) }()
+	s.resolver, err = startResolver()
+	if err != nil {
+		return err
+	}
+	s.first, err = s.configureNode(ctx)
+	if err != nil {
+		return err
+	}
+	s.admin = adminpbconnect.NewAdminClient(makeSocketClient(s.first.Socket), "http://altmail")
+	s.web = makeSocketClient(s.locateWebSocket(s.first.Name))
+	if err := work(s); err != nil {
+		return fmt.Errorf("%d accounts: %w\n%s", accounts, err, s.first.Log(10))
+	}
+	return nil
+}
+
+func (s *site) close() error {
+	var errs []error
+	for _, n := range s.cluster.Nodes {
+		errs = append(errs, n.Kill())
+	}
+	if s.resolver != nil {
+		errs = append(errs, s.resolver.Shutdown())
+	}
+	return errors.Join(append(errs, os.RemoveAll(s.cluster.Dir))...)
+}
+
+func (s *site) logStep(step string) {
+	fmt.Fprintf(s.log, "%d accounts, %s: %s\n", s.accounts, time.Since(s.began).Round(time.Second), step)
+}
+
+// startResolver starts a DNS server that knows no name, so that the checks of domains stay on loopback.
+func startResolver() (*dns.Server, error) {
+	started := make(chan error, 2)
+	server := &dns.Server{
+		Addr:              "127.0.0.1:0",
+		Net:               "udp",
+		NotifyStartedFunc: func() { started <- nil },
+		Handler: dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
+			_ = w.WriteMsg(new(dns.Msg).SetRcode(query, dns.RcodeNameError)) // the node asks again
+		}),
+	}
+	go func() { started <- server.ListenAndServe() }()
+	if err := <-started; err != nil {
+		return nil, err
+	}
+	return server, nil
+}
+
+func (s *site) locateWebSocket(node string) string {
+	return filepath.Join(s.cluster.Dir, node, "web.sock")
+}
+
+// formatSettings returns the tables that a node needs besides those of package lab.
+func (s *site) formatSettings(node string) string {
+	return fmt.Sprintf("[web]\nplain = [%q]\nbehind_proxy = true\n[outbound]\nloopback_only = true\nresolver = %q\n",
+		"unix:"+s.locateWebSocket(node), s.resolver.PacketConn.LocalAddr())
+}
+
+// configureNode adds a node that has neither joined nor started.
+func (s *site) configureNode(ctx context.Context) (*lab.Node, error) {
+	n, err := s.cluster.Make(ctx, fmt.Sprintf("node%d", len(s.cluster.Nodes)+1), nil)
+	if err != nil {
+		return nil, err
+	}
+	s.cluster.Nodes = append(s.cluster.Nodes, n)
+	return n, nil
+}
+
+func makeSocketClient(socket string) *http.Client {
+	return &http.Client{Timeout: stepTime, Transport: &http.Transport{
+		MaxIdleConnsPerHost: fillers,
+		IdleConnTimeout:     time.Second,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", socket)
+		},
+	}}
+}
+
+// waitFor polls a condition. It fails if a node ends meanwhile.
+func (s *site) waitFor(ctx context.Context, what string, every time.Duration, isMet func() (bool, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, stepTime)
+	defer cancel()
+	err := process.Poll(ctx, every, func() (bool, error) {
+		for _, n := range s.cluster.Nodes {
+			if ended, err := n.Ended(); ended {
+				return false, fmt.Errorf("%s: %w", n.Name, errors.Join(lab.ErrEnded, err))
+			}
+		}
+		return isMet()
+	})
+	if err != nil {
+		return fmt.Errorf("waiting for %s: %w", what, err)
+	}
+	return nil
+}
+
+// startFirst starts the first node, and waits until it is ready.
+func (s *site) startFirst(ctx context.Context) error {
+	if err := s.cluster.StartNode(ctx, s.first); err != nil {
+		return err
+	}
+	return s.waitReady(ctx, s.first)
+}
+
+func (s *site) waitReady(ctx context.Context, n *lab.Node) error {
+	return s.waitFor(ctx, n.Name+" to be ready", 20*time.Millisecond, func() (bool, error) {
+		status, err := n.AskSocket(ctx, http.MethodGet, "/readyz")
+		return err == nil && status == http.StatusOK, nil
+	})
+}
+
+// runCommand runs an altmail command on the first node.
+func (s *site) runCommand(ctx context.Context, args ...string) error {
+	_, err := s.cluster.Pipe(ctx, s.first, "", args...)
+	return err
+}
+
+// errUnavailable is the webhook's answer 503, after which Stripe repeats the event.
+var errUnavailable = errors.New("the webhook is unavailable")
+
+// postEvent sends an event of Stripe as a reverse proxy passes it on, which leaves out the cost of TLS.
+func (s *site) postEvent(ctx context.Context, event []byte) error {
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://mail."+homeDomain+"/billing/stripe", bytes.NewReader(event))
+	if err != nil {
+		return err
+	}
+	r.Header.Set("X-Forwarded-Proto", "https")
+	r.Header.Set("X-Forwarded-For", "127.0.0.1")
+	r.Header.Set(stripe.SignatureHeader, stripe.SignEvent(event, stripeSecret, time.Now()))
+	answer, err := s.web.Do(r)
+	if err != nil {
+		return err
+	}
+	defer answer.Body.Close()
+	text, err := io.ReadAll(answer.Body)
+	switch {
+	case err != nil:
+		return err
+	case answer.StatusCode == http.StatusServiceUnavailable:
+		return errUnavailable
+	case answer.StatusCode != http.StatusOK:
+		return fmt.Errorf("the webhook answers %s: %.200s", answer.Status, text)
+	}
+	return nil
+}
+
+// copyNode copies the data and the unlock key of a stopped node from one folder to another.
+func copyNode(from, to string) error {
+	data := filepath.Join(to, "data")
+	if err := os.MkdirAll(data, 0o700); err != nil {
+		return err
+	}
+	if err := os.CopyFS(data, os.DirFS(filepath.Join(from, "data"))); err != nil {
+		return err
+	}
+	key, err := os.ReadFile(filepath.Join(from, "unlock.key"))
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(to, "unlock.key"), key, 0o600)
+}
