@@ -17,6 +17,8 @@ type traceCmd struct {
 	From  string `help:"Only mail with this address or domain in the envelope or in the From field. <> selects bounces." placeholder:"ADDRESS"`
 	ID    string `help:"Only the message with this id from the 250 reply, or with this Message-ID." placeholder:"ID"`
 	Since moment `help:"Only events from this time on: a day in UTC such as 2026-12-31, a time such as 2026-12-31T23:59:59Z, or an age such as 36h or 7d." placeholder:"TIME"`
+
+	AllAccounts bool `help:"Read the events of all accounts, even if --to or --from leads to one. This is slower, and also finds mail of an address's former owner, and forged senders."`
 }
 
 func (c *traceCmd) checkUsage() error {
@@ -27,7 +29,13 @@ func (c *traceCmd) checkUsage() error {
 }
 
 func (c *traceCmd) Run(e *env, a adminClient) error {
-	r, err := a.TraceMail(e.ctx, &adminpb.TraceMailRequest{To: c.To, From: c.From, Id: c.ID, Since: c.Since.firstSecond()})
+	r, err := a.TraceMail(e.ctx, &adminpb.TraceMailRequest{
+		To:          c.To,
+		From:        c.From,
+		Id:          c.ID,
+		Since:       c.Since.firstSecond(),
+		AllAccounts: c.AllAccounts,
+	})
 	if err != nil {
 		return err
 	}

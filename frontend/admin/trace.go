@@ -12,7 +12,7 @@ import (
 
 // TraceMail lists what happened to messages at all nodes.
 func (s *Server) TraceMail(ctx context.Context, r *adminpb.TraceMailRequest) (*adminpb.TraceMailResponse, error) {
-	f := provision.TraceFilter{To: r.To, From: r.From, ID: r.Id}
+	f := provision.TraceFilter{To: r.To, From: r.From, ID: r.Id, AllAccounts: r.AllAccounts}
 	if r.Since != 0 {
 		f.Since = time.Unix(r.Since, 0)
 	}

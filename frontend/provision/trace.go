@@ -35,6 +35,8 @@ type TraceEvent = trace.Event
 type TraceFilter struct {
 	To, From, ID string
 	Since        time.Time
+	// AllAccounts reads the events of all accounts, even if To or From leads to one.
+	AllAccounts bool
 }
 
 // Trace is the answer to the operator's question.
@@ -53,7 +55,7 @@ func (s *Tracer) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err err
 	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return t, err
 	}
-	q := trace.Query{To: f.To, From: f.From, ID: f.ID, Since: f.Since, Limit: maxTraced}
+	q := trace.Query{To: f.To, From: f.From, ID: f.ID, Since: f.Since, Narrow: !f.AllAccounts, Limit: maxTraced}
 	var about mailstore.AccountID // the recipient's account, or else the sender's
 	var words []string
 	if f.From != "" {
@@ -98,6 +100,8 @@ func (s *Tracer) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err err
 			t.Notes = append(t.Notes, fmt.Sprintf(format, a...))
 		}
 	}
+	addNote(t.Narrowed, "only the accounts that the addresses lead to were read; "+
+		"--all-accounts also finds mail of a former owner, and other mail that names an address")
 	addNote(t.More, "only the newest %d events are shown; ask for fewer with --to, --from or --since", maxTraced)
 	addNote(t.Dropped > 0,
 		"events dropped during floods of refused mail: %d; the mail log of each node has them", t.Dropped)

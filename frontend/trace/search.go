@@ -42,6 +42,8 @@ type Query struct {
 	Recipient, Sender mailstore.AccountID
 	ID                string // a queue id or a Message-ID
 	Since             time.Time
+	// Narrow lets the search read only the accounts that To and From lead to, if there are any.
+	Narrow bool
 
 	// Owner restricts the search to what the user of an account may see. Text is then looked
 	// for in senders, recipients and ids.
@@ -56,6 +58,8 @@ type Query struct {
 type Result struct {
 	Events []Event // oldest first
 	More   bool    // older ones are left out
+	// Narrowed is set if only some accounts were read, so that others may have further events.
+	Narrowed bool
 	// Oldest is the time from which the trace has events, or zero if it has none.
 	Oldest time.Time
 	// Dropped counts the events that nodes have left out, and Replaced the hours in which a
@@ -112,7 +116,7 @@ type accountHour struct {
 }
 
 // Search answers a query from the state after a read index. It reads all events of the
-// period, or all of the Owner's.
+// period, unless the query has an Owner or is narrowed.
 func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error) {
 	s := newSearch(q)
 	replaced := map[accountHour]bool{}
@@ -124,6 +128,13 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 			s.trimMatches()
 			return s.More
 		},
+	}
+	if q.Narrow {
+		scan.Among, err = s.findConcerned(ctx, r)
+		if err != nil {
+			return Result{}, err
+		}
+		s.Narrowed = len(scan.Among) > 0
 	}
 	s.Oldest, err = r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
 		account := findStory(e).account

@@ -34,6 +34,9 @@ type TraceScan struct {
 	Account *Account      // nil means all accounts
 	Keep    time.Duration // older events have expired, even if they are still stored
 	Since   time.Time     // earlier events may be left out
+	// Among, if not empty, narrows a scan of all accounts to these, which are given with their
+	// groups, and to the events that concern no account.
+	Among map[mailstore.AccountID]cluster.GroupID
 	// Wants, if not nil, selects events before they are opened.
 	Wants func(mailstore.AccountID, mailstore.TraceRing) bool
 	// Enough, if not nil, is asked after each hour whether the scan may end.
@@ -49,10 +52,8 @@ func (q *TraceScan) wantsRow(row *state.TraceRow) bool {
 // hour, or the zero time if it has none.
 func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (oldest time.Time, err error) {
 	groups := r.cfg.Groups.Mail()
-	var only mailstore.AccountID
 	if q.Account != nil {
 		groups = []cluster.GroupID{q.Account.group}
-		only = q.Account.id
 	}
 	span, err := r.findTraceSpan(ctx, groups)
 	if err != nil {
@@ -87,27 +88,34 @@ func (r *Reader) ScanTrace(ctx context.Context, q TraceScan, fn func(*Traced)) (
 		if q.Enough != nil && q.Enough() {
 			break
 		}
-		if err := r.scanTraceHour(span.mails, uint64(hour), only, visit); err != nil {
-			return time.Time{}, err
+		for _, m := range span.mails {
+			if err := r.scanTraceHour(m, uint64(hour), &q, visit); err != nil {
+				return time.Time{}, err
+			}
 		}
 	}
 	return time.UnixMilli(int64(first)), nil
 }
 
-// scanTraceHour calls visit for the rows of one hour in each group: those of the account only, or
-// all if that is 0.
-func (r *Reader) scanTraceHour(
-	mails []*state.Mail, hour uint64, only mailstore.AccountID, visit func(*state.TraceRow) error,
-) error {
-	for _, m := range mails {
-		snap := m.Read()
-		err := snap.Trace(hour, only, visit)
-		r.close(snap)
-		if err != nil {
+// scanTraceHour calls visit for the selected accounts' rows of one hour in one group.
+func (r *Reader) scanTraceHour(m *state.Mail, hour uint64, q *TraceScan, visit func(*state.TraceRow) error) error {
+	snap := m.Read()
+	defer r.close(snap)
+	if q.Account != nil {
+		return snap.Trace(hour, q.Account.id, visit)
+	}
+	if len(q.Among) == 0 {
+		return snap.WholeTrace(hour, visit)
+	}
+	for id, group := range q.Among {
+		if group != m.Group() {
+			continue
+		}
+		if err := snap.Trace(hour, id, visit); err != nil {
 			return err
 		}
 	}
-	return nil
+	return snap.Trace(hour, 0, visit)
 }
 
 // traceSpan says where and for which time the trace has events. Times are in milliseconds.

@@ -326,13 +326,18 @@ func (r *Reader) OldestTraceHour() (hour uint64, found bool, err error) {
 	return hour, found, machine.CloseIter(it, err)
 }
 
-// Trace calls fn for the events of an hour: those of one account, or all if a is 0. The row is
-// valid during the call.
+// Trace calls fn for an account's events of an hour, or for those that belong to no account if a is 0.
+// The row is valid during the call.
 func (r *Reader) Trace(hour uint64, a mailstore.AccountID, fn func(*TraceRow) error) error {
-	prefix := traceHourKey(&r.Keys, nil, hour)
-	if a != 0 {
-		prefix = traceAccountKey(&r.Keys, nil, hour, a)
-	}
+	return r.scanTrace(traceAccountKey(&r.Keys, nil, hour, a), fn)
+}
+
+// WholeTrace is Trace for all events of an hour.
+func (r *Reader) WholeTrace(hour uint64, fn func(*TraceRow) error) error {
+	return r.scanTrace(traceHourKey(&r.Keys, nil, hour), fn)
+}
+
+func (r *Reader) scanTrace(prefix []byte, fn func(*TraceRow) error) error {
 	key := slices.Grow(slices.Clone(prefix), traceKeyLen)
 	return r.Scan(prefix, func(rest, v []byte) error {
 		var row TraceRow

@@ -2278,11 +2278,13 @@ func (x *CompareReplicasResponse) GetEqual() bool {
 
 // TraceMailRequest selects the events that match all fields that are set.
 type TraceMailRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	To            string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`        // an address or a domain
-	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`    // the same, in the envelope or the From field; <>: the null sender
-	Id            string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`        // a queue id or a Message-ID
-	Since         int64                  `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"` // Unix seconds
+	state protoimpl.MessageState `protogen:"open.v1"`
+	To    string                 `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`        // an address or a domain
+	From  string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`    // the same, in the envelope or the From field; <>: the null sender
+	Id    string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`        // a queue id or a Message-ID
+	Since int64                  `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"` // Unix seconds
+	// all_accounts reads the events of all accounts, even if to or from leads to one.
+	AllAccounts   bool `protobuf:"varint,5,opt,name=all_accounts,json=allAccounts,proto3" json:"all_accounts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2343,6 +2345,13 @@ func (x *TraceMailRequest) GetSince() int64 {
 		return x.Since
 	}
 	return 0
+}
+
+func (x *TraceMailRequest) GetAllAccounts() bool {
+	if x != nil {
+		return x.AllAccounts
+	}
+	return false
 }
 
 type TraceMailResponse struct {
@@ -16062,12 +16071,13 @@ const file_admin_proto_rawDesc = "" +
 	"\x05agree\x18\x03 \x01(\rR\x05agree\x12\x16\n" +
 	"\x06differ\x18\x04 \x01(\rR\x06differ\x12\x18\n" +
 	"\aunknown\x18\x05 \x01(\rR\aunknown\x12\x14\n" +
-	"\x05equal\x18\x06 \x01(\bR\x05equal\"\\\n" +
+	"\x05equal\x18\x06 \x01(\bR\x05equal\"\x7f\n" +
 	"\x10TraceMailRequest\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\tR\x02to\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x14\n" +
-	"\x05since\x18\x04 \x01(\x03R\x05since\"\xc8\x01\n" +
+	"\x05since\x18\x04 \x01(\x03R\x05since\x12!\n" +
+	"\fall_accounts\x18\x05 \x01(\bR\vallAccounts\"\xc8\x01\n" +
 	"\x11TraceMailResponse\x124\n" +
 	"\x06events\x18\x01 \x03(\v2\x1c.altmail.admin.v1.TraceEventR\x06events\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x16\n" +
