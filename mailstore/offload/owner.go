@@ -40,6 +40,11 @@ const (
 
 var errForeign = errors.New("another cluster uses the same objects")
 
+// errUnmarked means that the store lists objects but takes no mark. A copy of the cluster could not
+// show itself either, so deleting is not safe.
+var errUnmarked = errors.New("nothing is deleted until the store accepts writes again; " +
+	"if the bucket is over its quota, lift the quota until this warning ends")
+
 func (f *Folder) listMarks(ctx context.Context) (marks []Mark, err error) {
 	names, _, err := f.listNames(ctx, ownerFolder, "")
 	if err != nil {
@@ -55,8 +60,9 @@ func (f *Folder) listMarks(ctx context.Context) (marks []Mark, err error) {
 	return marks, nil
 }
 
+// putMark stores an empty object, which still fits into a bucket that has reached its quota.
 func (f *Folder) putMark(ctx context.Context, k Mark) error {
-	return f.putKey(ctx, ownerFolder+"/"+k.String(), []byte("altmail\n"))
+	return f.putKey(ctx, ownerFolder+"/"+k.String(), nil)
 }
 
 func (f *Folder) deleteMarks(ctx context.Context, marks []Mark) error {
@@ -115,19 +121,34 @@ func (m *Manager) observeTenure(s *Settings) tenure {
 	return m.tenure
 }
 
-// checkOwner returns errForeign if this cluster must not write. mayDelete is set once it has
-// been alone for two marks, in which a running copy would have shown itself.
-func (m *Manager) checkOwner(ctx context.Context, was *Settings, f *Folder) (mayDelete bool, err error) {
-	s, listed, err := m.inspectMarks(ctx, was, f)
+// checkOwner is inspectMarks, but returns errForeign if this cluster must not write.
+func (m *Manager) checkOwner(ctx context.Context, was *Settings, f *Folder) (s Settings, listed []Mark, err error) {
+	s, listed, err = m.inspectMarks(ctx, was, f)
+	if err != nil {
+		return Settings{}, nil, err
+	}
+	if s.Foreign || s.hasForeignMark(listed) {
+		return Settings{}, nil, errForeign
+	}
+	return s, listed, nil
+}
+
+// checkTenure reports whether this cluster has been alone for two marks, in which a running copy
+// would have shown itself. It returns the errors of checkOwner, and errUnmarked if those marks are
+// overdue because the store refuses them.
+func (m *Manager) checkTenure(ctx context.Context, was *Settings, f *Folder) (mayDelete bool, err error) {
+	s, listed, err := m.checkOwner(ctx, was, f)
 	if err != nil {
 		return false, err
 	}
-	if s.Foreign || s.hasForeignMark(listed) {
-		return false, errForeign
-	}
 	t := m.observeTenure(&s)
+	watched := m.cfg.Now().Sub(t.since)
+	isRefused := !s.isLastMarkListed(listed)
 	later := slices.DeleteFunc(listed, func(k Mark) bool { return k.Number <= max(t.number, s.Floor) })
-	return len(later) >= 2 && m.cfg.Now().Sub(t.since) >= 2*m.SettleTime(), nil
+	if len(later) < 2 && isRefused && watched >= 3*m.SettleTime() {
+		return false, errUnmarked
+	}
+	return len(later) >= 2 && watched >= 2*m.SettleTime(), nil
 }
 
 // outage describes this node's failures to reach the store.

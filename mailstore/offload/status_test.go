@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -69,4 +70,37 @@ func TestExpungeKeepsUploadWarning(t *testing.T) {
 		f.PassHours(1)
 		f.wantWarning("cannot offload")
 	}
+}
+
+// fillBucket starts a new process with garbage to delete, in a bucket that refuses each PUT of more
+// than room bytes. room is negative for a bucket over its quota.
+func (f *fixture) fillBucket(room int64) {
+	m := f.add(100)
+	f.OffloadAll()
+	f.store.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
+		return r.Method == http.MethodPut && r.ContentLength > room && offloadtest.Refuse(w, r)
+	})
+	f.replaceManager(func(*offload.Config) {})
+	f.remove(m)
+	f.PassHours(sweepHours + 3)
+}
+
+func TestBucketAtItsQuotaIsEmptied(t *testing.T) {
+	f := newFixture(t)
+	f.fillBucket(0)
+	f.wantObjects(0)
+	f.wantWarning("")
+}
+
+// TestBucketOverItsQuotaIsReported covers a store that takes no mark. A copy of the cluster could not
+// show itself, so nothing may be deleted.
+func TestBucketOverItsQuotaIsReported(t *testing.T) {
+	f := newFixture(t)
+	f.fillBucket(-1)
+	f.wantObjects(1)
+	f.wantWarning("nothing is deleted until the store accepts writes")
+	f.store.SetFault(nil)
+	f.PassHours(3)
+	f.wantObjects(0)
+	f.wantWarning("")
 }

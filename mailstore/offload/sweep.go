@@ -61,8 +61,9 @@ func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) (job.
 // missing objects and reads others back.
 func (w *sweeper) doNextWork(ctx context.Context, s *Settings, f *Folder) (more bool, err error) {
 	more, err = w.continueSweep(ctx, s, f)
+	isUnmarked := errors.Is(err, errUnmarked)
 	switch {
-	case errors.Is(err, errForeign):
+	case isUnmarked, errors.Is(err, errForeign):
 		// Reading is still allowed.
 	case err != nil:
 		return false, w.recordOutcome(ctx, s, taskSweep, err)
@@ -76,6 +77,9 @@ func (w *sweeper) doNextWork(ctx context.Context, s *Settings, f *Folder) (more 
 	more, err = w.scrubBatch(ctx, s, f)
 	if err != nil {
 		return false, w.recordOutcome(ctx, s, taskSweep, err)
+	}
+	if isUnmarked && !more {
+		return false, w.recordOutcome(ctx, s, taskSweep, errUnmarked)
 	}
 	if w.sweep != nil {
 		return more, nil // the sweep records its success when it ends
@@ -122,7 +126,7 @@ func (w *sweeper) continueSweep(ctx context.Context, s *Settings, f *Folder) (mo
 	case len(p.garbage) > 0 && w.cfg.Now().Before(p.deleteAt):
 		return false, nil
 	case len(p.garbage) > 0:
-		if mayDelete, err := w.checkOwner(ctx, s, f); !mayDelete {
+		if mayDelete, err := w.checkTenure(ctx, s, f); !mayDelete {
 			return false, err
 		}
 		n := min(len(p.garbage), pageSize)

@@ -183,7 +183,7 @@ func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row st
 	}
 	if !p.counting {
 		// This also keeps a stopped store from costing reads of bodies.
-		if _, err := v.checkOwner(ctx, s, f); err != nil {
+		if _, _, err := v.checkOwner(ctx, s, f); err != nil {
 			return false, err
 		}
 	}
@@ -306,7 +306,7 @@ func (v *mover) readLocal(ctx context.Context, id cluster.BodyID) ([]byte, error
 // offloadBatch reads back the uploads that are due, and lets the nodes free the bodies of
 // those that match (O2). It fails if none does.
 func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row state.OffloadRow) error {
-	if _, err := v.checkOwner(ctx, s, f); err != nil {
+	if _, _, err := v.checkOwner(ctx, s, f); err != nil {
 		return err
 	}
 	now := v.cfg.Now()
