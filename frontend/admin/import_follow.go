@@ -104,8 +104,8 @@ func (s *Server) HashImportMessages(
 	}
 	out := &adminpb.HashImportMessagesResponse{}
 	total := int64(0)
-	for _, uid := range r.Uids {
-		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Relaxed)
+	for i, uid := range r.Uids {
+		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Uids[i+1:], r.Relaxed)
 		isUnreadable := errors.Is(err, mailstore.ErrLocked) || errors.Is(err, mailstore.ErrDamaged) ||
 			errors.Is(err, mailstore.ErrExpunged)
 		if err != nil && !isUnreadable {
@@ -120,8 +120,9 @@ func (s *Server) HashImportMessages(
 	return out, nil
 }
 
+// hashMessage returns the hash and the size of a message. The caller asks for the later UIDs next.
 func hashMessage(
-	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, relaxed bool,
+	ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, later []uint32, relaxed bool,
 ) (sum []byte, size int64, err error) {
 	var c *lookup.Content
 	v := a.Read()
@@ -137,11 +138,15 @@ func hashMessage(
 	if c == nil {
 		return nil, 0, nil
 	}
-	b, err := a.OpenBody(ctx, c)
+	b, err := a.OpenWholeBody(ctx, c)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer b.Close()
+	if b.IsOffloaded() {
+		next := slices.Clone(later[:min(len(later), lookup.PrefetchMessages)]) // uidRanges sorts it
+		a.PrefetchForecast(ctx, box, lookup.Forecast{UIDs: uidRanges(next...)}, true)
+	}
 	if relaxed {
 		sum, err := message.HashRelaxed(io.NewSectionReader(b, 0, b.Size()))
 		return sum[:], b.Size(), err

@@ -403,11 +403,11 @@ var errPageFull = errors.New("a page is full")
 func ReadMessages(
 	ctx context.Context, a *lookup.Account, list Listing, fn func(*mailstore.Message, *lookup.Body) error,
 ) error {
-	return openMessages(ctx, a, list, a.OpenBody, fn)
+	return openMessages(ctx, a, list, a.OpenInOrder, fn)
 }
 
-// A bodyOpener is OpenBody or OpenHeader of a lookup.Account.
-type bodyOpener func(context.Context, *lookup.Content) (*lookup.Body, error)
+// A bodyOpener opens a message. It is called for the later ones next.
+type bodyOpener func(ctx context.Context, c *lookup.Content, later []mailstore.Message) (*lookup.Body, error)
 
 // openMessages is ReadMessages with a choice of how the bodies are opened.
 func openMessages(
@@ -431,7 +431,7 @@ func openMessages(
 			return err
 		}
 		for i := range page {
-			if err := readMessage(ctx, a, &page[i], open, fn); err != nil {
+			if err := readMessage(ctx, a, &page[i], page[i+1:], open, fn); err != nil {
 				return err
 			}
 		}
@@ -448,7 +448,7 @@ func listFrom(a *lookup.Account, list Listing, first mailstore.UID, fn func(*mai
 }
 
 func readMessage(
-	ctx context.Context, a *lookup.Account, m *mailstore.Message, open bodyOpener,
+	ctx context.Context, a *lookup.Account, m *mailstore.Message, later []mailstore.Message, open bodyOpener,
 	fn func(*mailstore.Message, *lookup.Body) error,
 ) (err error) {
 	if err := ctx.Err(); err != nil {
@@ -461,7 +461,7 @@ func readMessage(
 	if err != nil {
 		return err
 	}
-	b, err := open(ctx, c)
+	b, err := open(ctx, c, later)
 	switch {
 	case errors.Is(err, mailstore.ErrDamaged):
 		return fn(m, nil)

@@ -203,7 +203,7 @@ func (x *exporter) addMetadata(ctx context.Context, add func(any) error, boxes [
 			})
 		}
 		for _, list := range box.listings {
-			if err := openMessages(ctx, x.a, x.limit.FilterMessages(list), x.a.OpenHeader, addMessage); err != nil {
+			if err := openMessages(ctx, x.a, x.limit.FilterMessages(list), x.openHeader, addMessage); err != nil {
 				return err
 			}
 		}
@@ -222,4 +222,9 @@ func (x *exporter) readMetadataFields(b *lookup.Body) (map[string][]string, erro
 		return nil, err
 	}
 	return extractMetadata(header), nil
+}
+
+// openHeader is the bodyOpener for headers, which need no bucket and so no read-ahead.
+func (x *exporter) openHeader(ctx context.Context, c *lookup.Content, _ []mailstore.Message) (*lookup.Body, error) {
+	return x.a.OpenHeader(ctx, c)
 }

@@ -101,7 +101,7 @@ func (c *call) copyStep(rows []mailstore.Message, size int64, to *found, move bo
 	var source []mailstore.UID
 	for i := range rows {
 		m := &rows[i]
-		raw, err := c.readWholeMessage(m)
+		raw, err := c.readWholeMessage(m, rows[i+1:])
 		if errors.Is(err, mailstore.ErrExpunged) {
 			continue // just expunged; copy the others
 		}
@@ -147,14 +147,15 @@ func (c *call) copyStep(rows []mailstore.Message, size int64, to *found, move bo
 	return err
 }
 
-// readWholeMessage returns the bytes of a message, as FETCH BODY[] has them.
-func (c *call) readWholeMessage(m *mailstore.Message) (raw []byte, err error) {
+// readWholeMessage returns the bytes of a message, as FETCH BODY[] has them. The caller reads the
+// later ones next.
+func (c *call) readWholeMessage(m *mailstore.Message, later []mailstore.Message) (raw []byte, err error) {
 	owner := c.s.box.owner
 	content, err := owner.ReadContent(m.Content)
 	if err != nil {
 		return nil, err
 	}
-	body, err := owner.OpenBody(c.ctx, content)
+	body, err := owner.OpenInOrder(c.ctx, content, later)
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package imap
 import (
 	"errors"
 	"slices"
+	"time"
 
 	goimap "github.com/emersion/go-imap/v2"
 
@@ -47,6 +48,10 @@ type fetcher struct {
 	stored   mailstore.UIDSet    // messages that were marked \Seen before their responses
 	// cannotStore is set once storing \Seen has failed.
 	cannotStore bool
+	// readsWhole is set if an item covers all of the body.
+	readsWhole bool
+	// forecast names the messages that the next commands will probably read.
+	forecast lookup.Forecast
 
 	rows []mailstore.Message // looked up and not in a batch yet
 	// Results of the batches sent so far.
@@ -102,6 +107,10 @@ func cmdFetch(c *call) error {
 		}
 	}
 	uids = c.applyMessageLimit(uids)
+	if f.need == needBody && len(uids) > 0 {
+		span := mailstore.Range{First: uids[0].First, Last: uids[len(uids)-1].Last}
+		f.forecast = s.box.reads.RecordRead(time.Now(), &s.box.list, span)
+	}
 	if s.condStore {
 		return f.storeThenSend(uids, missing)
 	}
@@ -206,6 +215,7 @@ func (f *fetcher) planItems(q *imapwire.Fetch) error {
 	for _, a := range f.atts {
 		f.need = max(f.need, findNeed(a))
 	}
+	f.readsWhole = slices.ContainsFunc(f.atts, coversBody)
 	if slices.ContainsFunc(f.atts, setsSeen) {
 		// RFC 4314 section 4: not without the right.
 		f.markSeen = !f.s.box.readOnly && f.s.box.rights.Has(mailstore.RightSeen)
@@ -224,6 +234,11 @@ func findNeed(a imapwire.FetchAtt) need {
 		return needSummary
 	}
 	return fetchNeed[a.Item]
+}
+
+// coversBody reports whether an item needs all that follows the header.
+func coversBody(a imapwire.FetchAtt) bool {
+	return a.Section != nil && !a.Section.Partial && len(a.Section.Path) == 0 && !isHeader(a.Section)
 }
 
 // setsSeen reports whether fetching an item counts as reading the message.
@@ -269,6 +284,9 @@ func (f *fetcher) nextBatch(uids *mailstore.UIDSet) (b *fetchBatch, octets int64
 	}
 	b.rows, f.rows = f.rows[:n:n], f.rows[n:]
 	b.later, b.found = f.rows, true
+	if len(*uids) == 0 {
+		b.forecast = f.forecast
+	}
 	b.streamed = f.need == needBody && octets > maxBody
 	if b.streamed {
 		octets = bodyBatch

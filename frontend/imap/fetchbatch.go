@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"sync"
 
@@ -25,6 +24,7 @@ type fetchBatch struct {
 	meter    fairshare.Meter
 	rows     []mailstore.Message // not put together yet
 	later    []mailstore.Message // read-only: those of the next batches, if they are known
+	forecast lookup.Forecast     // the messages after later
 	found    bool                // the batch's creator has set rows
 	ready    bool                // what it needs was looked up
 	streamed bool                // the first of rows is too large for memory
@@ -300,7 +300,8 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 	return nil
 }
 
-// prefetchBodies begins to read the offloaded messages after the first of the rows.
+// prefetchBodies begins to read the offloaded messages after the first of the rows, and then those
+// of the commands that are expected next.
 func (b *fetchBatch) prefetchBodies() {
 	rest := b.rows[1:]
 	contentAt := func(i int) mailstore.ContentID {
@@ -309,10 +310,11 @@ func (b *fetchBatch) prefetchBodies() {
 		}
 		return b.later[i-len(rest)].Content
 	}
-	readsWhole := slices.ContainsFunc(b.f.atts, func(a imapwire.FetchAtt) bool {
-		return a.Section != nil && !a.Section.Partial && len(a.Section.Path) == 0 && !isHeader(a.Section)
-	})
-	b.f.s.box.owner.Prefetch(b.f.c.ctx, len(rest)+len(b.later), contentAt, readsWhole)
+	f := b.f
+	box := f.s.box
+	if box.owner.Prefetch(f.c.ctx, len(rest)+len(b.later), contentAt, f.readsWhole) {
+		box.owner.PrefetchForecast(f.c.ctx, box.id, b.forecast, f.readsWhole)
+	}
 }
 
 // skipUnreadable omits a message that cannot be read; the others are still sent. Retrying does
@@ -415,6 +417,7 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	}
 	o.buf, o.batch = &b.index, b
 	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
+	o.readsWhole = b.f.readsWhole
 
 	bins := make([]binary, len(atts))
 	if err := b.prepareBody(w, o, atts, bins); err != nil {

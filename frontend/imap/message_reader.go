@@ -30,6 +30,8 @@ type messageReader struct {
 	sum     message.Summary
 	// batch, if set, knows the messages that the command reads after this one.
 	batch interface{ prefetchBodies() }
+	// readsWhole is set if the command reads all of the body.
+	readsWhole bool
 
 	body  *lookup.Body
 	block []byte // the shared header block
@@ -72,15 +74,19 @@ func (o *messageReader) openBody() error {
 	if o.body != nil && !o.body.IsExcerpt() {
 		return nil
 	}
-	body, err := o.account.OpenBody(o.ctx, o.content)
+	open := o.account.OpenBody
+	if o.readsWhole {
+		open = o.account.OpenWholeBody
+	}
+	body, err := open(o.ctx, o.content)
 	if err != nil {
 		return err
 	}
 	excerpt := o.body
 	o.body = body
 	if o.batch != nil && o.body.IsOffloaded() {
-		o.batch.prefetchBodies()
 		o.meter.Skip() // waiting for the bucket is no work
+		o.batch.prefetchBodies()
 	}
 	if excerpt != nil {
 		return excerpt.Close()

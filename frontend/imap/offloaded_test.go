@@ -63,7 +63,7 @@ func TestOffloadedMailIsRead(t *testing.T) {
 // TestBucketFails checks that no failure passes for the end of a message or for its absence.
 func TestBucketFails(t *testing.T) {
 	isLater := func(r *http.Request) bool {
-		return offloadtest.IsRead(r) && !strings.HasPrefix(r.Header.Get("Range"), "bytes=0-")
+		return offloadtest.IsRead(r) && r.Header.Get("Range") != "bytes=0-65535"
 	}
 	for name, fault := range map[string]offloadtest.Fault{
 		"refuses": offloadtest.Refuse,
@@ -146,5 +146,47 @@ func TestOffloadedMailIsReadAhead(t *testing.T) {
 			})
 			c.ok(cmd)
 		})
+	}
+}
+
+// TestReadAheadAcrossCommands checks that the node asks the store for messages before the client
+// names them. One that is expunged after that is not served.
+func TestReadAheadAcrossCommands(t *testing.T) {
+	for name, uids := range map[string][]int{"upwards": {1, 2, 3, 4, 5, 6, 7}, "downwards": {12, 11, 10, 9, 8, 7, 6}} {
+		t.Run(name, func(t *testing.T) {
+			raw := "Subject: old\r\n\r\n" + randomLines(200<<10)
+			k, c, store := newOffloadedKit(t, storetest.Options{}, slices.Repeat([]string{raw}, 12)...)
+			before := store.CountReads()
+			for _, uid := range uids[:3] {
+				c.ok(fmt.Sprintf("UID FETCH %d BODY.PEEK[]", uid))
+			}
+			store.AwaitReads(before + len(uids))
+
+			expunged := uids[4]
+			other := k.login("alice")
+			other.ok("SELECT INBOX")
+			other.ok(fmt.Sprintf(`UID STORE %d +FLAGS (\Deleted)`, expunged))
+			other.ok("EXPUNGE")
+			for _, uid := range uids[3:] {
+				got, tagged := c.do(fmt.Sprintf("UID FETCH %d BODY.PEEK[]", uid))
+				if isSent := strings.Contains(strings.Join(got, ""), raw); isSent == (uid == expunged) {
+					t.Errorf("UID %d: %.50q, %s", uid, got, tagged)
+				}
+			}
+		})
+	}
+}
+
+// TestScatteredReadsTakeOneRequestEach checks that a whole message needs no series of growing
+// requests, and that nothing is read ahead for a client that picks its messages.
+func TestScatteredReadsTakeOneRequestEach(t *testing.T) {
+	raw := "Subject: old\r\n\r\n" + randomLines(200<<10)
+	_, c, store := newOffloadedKit(t, storetest.Options{}, slices.Repeat([]string{raw}, 9)...)
+	before := store.CountReads()
+	for _, uid := range []int{1, 8, 3, 5} {
+		c.ok(fmt.Sprintf("UID FETCH %d BODY.PEEK[]", uid))
+	}
+	if n := store.CountReads() - before; n != 4 {
+		t.Errorf("%d requests for 4 messages", n)
 	}
 }

@@ -89,6 +89,17 @@ func (l *uidList) countBefore(u mailstore.UID) uint32 {
 	return min(r.seq-1+uint32(u-r.uid), l.end(i-1)-1)
 }
 
+// CountUpTo implements lookup.MessageList.
+func (l *uidList) CountUpTo(u mailstore.UID) int {
+	if u >= l.last() {
+		return int(l.n)
+	}
+	return int(l.countBefore(u + 1))
+}
+
+// FindUID implements lookup.MessageList.
+func (l *uidList) FindUID(index int) mailstore.UID { return l.at(uint32(index) + 1) }
+
 // count returns how many UIDs lie in a range.
 func (l *uidList) count(r mailstore.Range) uint32 {
 	n := l.countBefore(r.Last)

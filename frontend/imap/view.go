@@ -60,6 +60,8 @@ type view struct {
 	saved mailstore.UIDSet
 	// contexts are the searches with UPDATE (RFC 5267).
 	contexts []*searchContext
+	// reads follows the FETCH commands that read bodies.
+	reads lookup.Sequence
 }
 
 func (b *view) countRecent() uint32 { return b.list.n - b.list.countBefore(b.recentFrom) }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"sort"
 	"time"
 	"unsafe"
 
@@ -27,6 +28,8 @@ type maildrop struct {
 	// ahead serves only the commands that had arrived when it was filled, because deleted mail is no
 	// longer served (H2).
 	ahead map[mailstore.UID]*lookup.Content
+	// reads follows the commands that read bodies.
+	reads lookup.Sequence
 }
 
 type message struct {
@@ -240,8 +243,7 @@ func (d *maildrop) listDeleted() []mailstore.UID {
 	return uids
 }
 
-// readAhead is how many of the next messages are considered for pipelined commands and for a
-// prefetch from the bucket.
+// readAhead is how many of the next messages are considered for pipelined commands.
 const readAhead = 32
 
 // sendMessage answers RETR, and TOP if there is a second argument.
@@ -281,11 +283,7 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	if err != nil {
 		return err
 	}
-	open := d.account.OpenBody
-	if w.lines == 0 {
-		open = d.account.OpenHeader
-	}
-	body, err := open(s.link.Context, content)
+	body, err := s.openMessage(i, content, w.lines)
 	if errors.Is(err, mailstore.ErrLost) {
 		return s.sendLossNotice(w, content)
 	}
@@ -293,12 +291,6 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, body.Close()) }()
-	if body.IsOffloaded() {
-		if err := d.prefetchBodies(s.link.Context, i); err != nil {
-			return err
-		}
-		s.meter.Skip() // waiting for the bucket is no work
-	}
 	s.writeLine("+OK %d octets", body.Size())
 	if err := body.WriteRange(w, 0, body.Size()); err != nil && !errors.Is(err, errEnough) {
 		return err
@@ -310,18 +302,31 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	return nil
 }
 
-// prefetchBodies begins to read the offloaded messages from index i on.
-func (d *maildrop) prefetchBodies(ctx context.Context, i int) error {
-	var next []mailstore.ContentID
-	collect := func(_ *lookup.View, m *mailstore.Message) error {
-		next = append(next, m.Content)
-		return nil
+// openMessage opens the message at index i for reading so many lines of its body. If it is
+// offloaded, those that the client will probably ask for next are read ahead.
+func (s *clientSession) openMessage(i int, content *lookup.Content, lines int) (*lookup.Body, error) {
+	d := s.drop
+	ctx := s.link.Context
+	if lines == 0 {
+		return d.account.OpenHeader(ctx, content)
 	}
-	if err := d.scanMessages(d.messages[i].uid, d.findUID(i+readAhead), collect); err != nil {
-		return err
+	m := d.messages[i]
+	forecast := d.reads.RecordRead(time.Now(), d, mailstore.Range{First: m.uid, Last: m.uid})
+	// fetchmail asks for a whole message by TOP with more lines than it can have.
+	whole := lines >= int(m.size)
+	open := d.account.OpenBody
+	if whole {
+		open = d.account.OpenWholeBody
 	}
-	d.account.Prefetch(ctx, len(next), func(n int) mailstore.ContentID { return next[n] }, true)
-	return nil
+	body, err := open(ctx, content)
+	if err != nil {
+		return nil, err
+	}
+	if body.IsOffloaded() {
+		s.meter.Skip() // waiting for the bucket is no work
+		d.account.PrefetchForecast(ctx, d.inbox, forecast, whole)
+	}
+	return body, nil
 }
 
 // readContent returns the content of the message at index i. It reads ahead for the pending
@@ -333,7 +338,7 @@ func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
 	}
 	clear(d.ahead)
 	size := 0
-	err := d.scanMessages(uid, d.findUID(i+min(pending, readAhead)), func(v *lookup.View, m *mailstore.Message) error {
+	err := d.scanMessages(uid, d.FindUID(i+min(pending, readAhead)), func(v *lookup.View, m *mailstore.Message) error {
 		c, err := v.Content(m.Content)
 		if err != nil {
 			return err
@@ -354,8 +359,13 @@ func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
 	return nil, mailstore.ErrExpunged
 }
 
-// findUID returns the UID of the message at index i, or of the last if there are fewer.
-func (d *maildrop) findUID(i int) mailstore.UID { return d.messages[min(i, len(d.messages)-1)].uid }
+// CountUpTo implements lookup.MessageList.
+func (d *maildrop) CountUpTo(uid mailstore.UID) int {
+	return sort.Search(len(d.messages), func(i int) bool { return d.messages[i].uid > uid })
+}
+
+// FindUID returns the UID of the message at index i, or of the last if there are fewer.
+func (d *maildrop) FindUID(i int) mailstore.UID { return d.messages[min(i, len(d.messages)-1)].uid }
 
 // scanMessages calls fn for the messages from UID first to last. fn must not wait, since an open
 // view keeps deleted mail from being erased in time (P6).

@@ -29,38 +29,10 @@ type Bodies interface {
 // offloader is implemented by Bodies that can be offloaded; see offload.Manager.
 type offloader interface {
 	Has(g cluster.GroupID, id cluster.BodyID) bool
-	Prefetch(ctx context.Context, g cluster.GroupID, id cluster.BodyID, whole bool) (offloaded bool)
-}
-
-// A prefetch covers the first prefetchBodies offloaded ones among prefetchMessages messages.
-const prefetchBodies, prefetchMessages = 8, 128
-
-// Prefetch begins to read the next offloaded bodies from the bucket, so that a command on many
-// messages does not wait for each. The caller will open the contents next(0) to next(n-1), in
-// that order. Without whole, only the beginning of each body is read.
-func (a *Account) Prefetch(ctx context.Context, n int, next func(int) mailstore.ContentID, whole bool) {
-	bodies, ok := a.reader.cfg.Bodies.(offloader)
-	if !ok {
-		return
-	}
-	v := a.Read()
-	defer v.Close()
-	if sums, err := v.r.Offload(); err != nil || sums.Bodies == 0 {
-		return
-	}
-	begun := 0
-	for i := range min(n, prefetchMessages) {
-		row, found, err := v.r.Content(a.id, next(i))
-		if err != nil || !found {
-			continue // the caller meets any error when it opens that content
-		}
-		if bodies.Prefetch(ctx, a.group, row.Body.ID, whole) {
-			begun++
-		}
-		if begun == prefetchBodies {
-			return
-		}
-	}
+	FetchWhole(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (*body.Handle, error)
+	Prefetch(
+		ctx context.Context, g cluster.GroupID, account mailstore.AccountID, id cluster.BodyID, whole bool,
+	) (offloaded, more bool)
 }
 
 // Body reads the bytes of one message: the recipient's own header lines, then the
@@ -77,6 +49,7 @@ type Body struct {
 	handle *body.Handle // nil while r reads only the excerpt
 	r      *seal.Reader
 	healed bool // no further copy is to be fetched
+	whole  bool // the caller will read all of it
 }
 
 // OpenBody returns a reader of a message's bytes, which are fetched from another node
@@ -91,11 +64,30 @@ func (a *Account) OpenBody(ctx context.Context, c *Content) (*Body, error) {
 	return a.openBody(b)
 }
 
+// OpenWholeBody is OpenBody for a caller that will read all of the message. It needs fewer requests
+// to the bucket.
+func (a *Account) OpenWholeBody(ctx context.Context, c *Content) (*Body, error) {
+	b, err := a.newBody(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	b.whole = true
+	return a.openBody(b)
+}
+
+// fetchCopy returns the sealed bytes from another node or the bucket.
+func (b *Body) fetchCopy() (*body.Handle, error) {
+	if bodies, ok := b.bodies.(offloader); ok && b.whole {
+		return bodies.FetchWhole(b.ctx, b.group, b.ref)
+	}
+	return b.bodies.Fetch(b.ctx, b.group, b.ref)
+}
+
 // openBody opens the sealed bytes of b, here or on another node.
 func (a *Account) openBody(b *Body) (_ *Body, err error) {
 	b.handle, err = b.bodies.Open(b.group, b.ref.ID)
 	if errors.Is(err, cluster.ErrNotHere) {
-		b.handle, err = b.bodies.Fetch(b.ctx, b.group, b.ref)
+		b.handle, err = b.fetchCopy()
 		b.healed = err != nil || !b.handle.IsOffloaded()
 	}
 	if errors.Is(err, cluster.ErrNotHere) {
@@ -197,7 +189,7 @@ func (b *Body) readFromPeer(cause error) error {
 	// Verify sets a damaged copy aside, so that Fetch asks a peer. If the copy is intact, the error
 	// has passed or another reader has healed it, and Fetch opens it again.
 	verifyErr := b.bodies.Verify(b.ctx, b.group, b.ref.ID)
-	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
+	h, err := b.fetchCopy()
 	if err != nil {
 		// The local errors are not wrapped, because they say nothing about the other copies.
 		return fmt.Errorf("%w (local read: %v; verification: %v)", mapOpenError(err), cause, verifyErr)
@@ -249,7 +241,7 @@ func (b *Body) readAgain(cause error) error {
 	if err != nil {
 		return mapBucketError(err)
 	}
-	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
+	h, err := b.fetchCopy()
 	if err != nil {
 		return mapOpenError(err)
 	}

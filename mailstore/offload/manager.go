@@ -56,8 +56,9 @@ type Manager struct {
 	lookup *lookup.Reader
 	commit *commit.Writer
 
-	cache *blockCache
-	stats counters
+	cache      *blockCache
+	prefetches *prefetchTable
+	stats      counters
 	// isDown is set from a failed read and probe until the store answers again.
 	isDown atomic.Bool
 	// suspects are objects that a reader did not get.
@@ -93,6 +94,7 @@ func New(cfg Config) *Manager {
 		movers:   map[cluster.GroupID]*mover{},
 		sweepers: map[cluster.GroupID]*sweeper{},
 	}
+	m.prefetches = newPrefetchTable(m.cache)
 	m.Watch = &Task{manager: m, do: m.watchStore, wake: job.NewSignal()}
 	m.Move = &Task{manager: m, do: m.moveBodies, wake: job.NewSignal()}
 	m.Sweep = &Task{manager: m, do: m.sweepGroups, wake: job.NewSignal()}
@@ -134,6 +136,7 @@ func (t *Task) Wakeups() <-chan struct{} { return t.wake }
 
 // Step does a bounded amount of work. It asks for the next run within a second, unless there is no bucket.
 func (t *Task) Step(ctx context.Context) (job.Result, error) {
+	t.manager.prefetches.dropExpired()
 	s, f, err := t.manager.findFolder()
 	if errors.Is(err, ErrNoBucket) {
 		t.manager.cache.dropExpired(true)

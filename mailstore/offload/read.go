@@ -25,7 +25,8 @@ const (
 	downTimeout = 2 * time.Second
 
 	// A reader asks for one block at first, which holds a message's header and usually its
-	// text. Each further request is four times as long, up to maxRun blocks.
+	// text. Each further request is four times as long, up to maxRun blocks. A reader of the whole
+	// body begins with that many.
 	blockSize = 64 << 10
 	maxRun    = 32
 
@@ -33,14 +34,21 @@ const (
 	cacheTime   = 2 * time.Minute
 	// maxDownloading limits the bytes of the readers' requests in flight.
 	maxDownloading = body.MaxBody
-	// maxPrefetches limits the node's requests for bodies that no reader has opened yet.
-	maxPrefetches = 64
 )
 
 // Fetch returns a reader of a body from this node, a member or the bucket. Reads of an
 // offloaded body end with ctx and fail with mailstore.ErrBucket. cluster.ErrGone means that
 // the body is dead, never that it is offloaded (O7).
-func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (h *body.Handle, err error) {
+func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (*body.Handle, error) {
+	return m.fetchBody(ctx, g, ref, false)
+}
+
+// FetchWhole is Fetch for a caller that will read all of the body. It makes fewer requests.
+func (m *Manager) FetchWhole(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (*body.Handle, error) {
+	return m.fetchBody(ctx, g, ref, true)
+}
+
+func (m *Manager) fetchBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef, whole bool) (h *body.Handle, err error) {
 	h, err = m.Open(g, ref.ID)
 	if !errors.Is(err, cluster.ErrNotHere) {
 		return h, err
@@ -50,11 +58,15 @@ func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.Body
 		return err
 	}
 	offloaded := func(f *Folder, b state.Body) error {
-		m.cache.awaitPrefetch(ctx, b)
+		p := m.prefetches.beginOpen(b)
+		defer m.prefetches.endOpen(b)
+		if p != nil {
+			p.awaitEnd(ctx)
+		}
 		if m.isDown.Load() {
 			return errDown // although the first block may be cached: the reader would fail later
 		}
-		r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: b, next: 1}
+		r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: b, next: countFirstBlocks(b, whole)}
 		h = body.InBucket(r, int64(b.Size))
 		_, err := r.loadRun(0, 0)
 		return err
@@ -63,40 +75,6 @@ func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.Body
 		return nil, err
 	}
 	return h, nil
-}
-
-// Prefetch begins to read an offloaded body's first block into the cache, or with whole its
-// first run, unless the node is busy with that. It does not wait, and ends with ctx. It reports
-// whether the body is offloaded.
-func (m *Manager) Prefetch(ctx context.Context, g cluster.GroupID, id cluster.BodyID, whole bool) bool {
-	mail, ok := m.cfg.Mail(g)
-	if !ok {
-		return false
-	}
-	b, _, err := mail.Body(id)
-	if err != nil || b.Suffix == 0 {
-		return false // the reader meets the same error
-	}
-	done := m.cache.beginPrefetch(b)
-	if done == nil {
-		return true
-	}
-	_, f, err := m.findFolder()
-	if err != nil {
-		done()
-		return true
-	}
-	go func() {
-		defer done()
-		r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: b, next: 1}
-		if whole {
-			r.next = maxRun / 4
-		}
-		if _, err := r.loadRun(0, 0); err != nil {
-			m.cfg.Log.Debug("could not read a body ahead", "group", g, "err", err)
-		}
-	}()
-	return true
 }
 
 // Verify is body.Store.Verify for a body on this node. An offloaded body is downloaded again
@@ -349,8 +327,6 @@ type blockCache struct {
 
 	mu     sync.Mutex
 	blocks *simplelru.LRU[blockKey, cachedBlock]
-	// prefetches holds a channel for each running one, which its end closes.
-	prefetches map[cluster.BodyID]chan struct{}
 }
 
 type blockKey struct {
@@ -372,40 +348,18 @@ func newBlockCache(now func() time.Time) *blockCache {
 		now:         now,
 		downloading: semaphore.NewWeighted(maxDownloading),
 		blocks:      blocks,
-		prefetches:  map[cluster.BodyID]chan struct{}{},
 	}
 }
 
-// beginPrefetch returns the function that ends a prefetch, or nil if none should begin.
-func (c *blockCache) beginPrefetch(b state.Body) (done func()) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	firstBlock := blockKey{Object{b.ID, b.Suffix}, 0}
-	if c.prefetches[b.ID] != nil || len(c.prefetches) >= maxPrefetches || c.blocks.Contains(firstBlock) {
-		return nil
-	}
-	ended := make(chan struct{})
-	c.prefetches[b.ID] = ended
-	return func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.prefetches, b.ID)
-		close(ended)
-	}
-}
-
-// awaitPrefetch waits for a body's prefetch, but only for a part of a reader's time.
-func (c *blockCache) awaitPrefetch(ctx context.Context, b state.Body) {
-	c.mu.Lock()
-	ended := c.prefetches[b.ID]
-	c.mu.Unlock()
-	if ended != nil {
-		select {
-		case <-ended:
-		case <-ctx.Done():
-		case <-time.After(time.Second):
+// renewBlocks returns how many of a body's first n blocks are cached without a gap, and keeps those
+// as if they had been read.
+func (c *blockCache) renewBlocks(b state.Body, n int64) int64 {
+	for block := range n {
+		if _, ok := c.findBlock(b, block); !ok {
+			return block
 		}
 	}
+	return n
 }
 
 func (c *blockCache) findBlock(b state.Body, block int64) ([]byte, bool) {

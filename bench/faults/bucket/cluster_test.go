@@ -27,7 +27,7 @@ import (
 
 var (
 	program = flag.String("altmail", "", "test this program, such as one with the race detector, instead of a new build")
-	rounds  = flag.Int("rounds", 1, "how often TestStoreFaults and TestLeaderFaults repeat their faults")
+	rounds  = flag.Int("rounds", 1, "how often the tests repeat their faults or measurements")
 )
 
 const (

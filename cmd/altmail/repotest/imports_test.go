@@ -180,6 +180,7 @@ var rules = []rule{
 		but:   []string{"./bench/faults/...", "./bench/lab/...", "./cluster/ports"},
 		except: map[string]string{
 			"bench/faults/provider -> frontend/stripe/stripetest": "it plays Stripe, as bench/stripego checks",
+			"bench/faults/bucket -> bench/perf/corpus":            "it only generates messages, with no code of the server",
 		},
 		why:   "it checks the behavior that clients see and must not share the server's assumptions",
 		tests: true,
@@ -230,6 +231,7 @@ var rules = []rule{
 		except: map[string]string{
 			"mailstore/storetest -> mailstore/offload/offloadtest": "it is a test helper too",
 			"mailstore/state/statetest -> cluster/goldentest":      "it is a test helper too",
+			"mailstore/offload/offloadtest -> cluster/waittest":    "it is a test helper too",
 		},
 		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./cluster/goldentest", "./cluster/waittest", "./cluster/certtest"},
 		why:   "they open stores without the guards of a node",

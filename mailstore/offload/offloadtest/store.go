@@ -3,6 +3,7 @@ package offloadtest
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -15,6 +16,7 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
+	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore/backup/bucket"
 )
 
@@ -92,6 +94,12 @@ func (s *Store) SetFault(f Fault) { s.fault.Store(&f) }
 
 // CountReads returns the number of requests for the bytes of objects.
 func (s *Store) CountReads() int { return int(s.reads.Load()) }
+
+// AwaitReads waits until CountReads has reached n.
+func (s *Store) AwaitReads(n int) {
+	s.t.Helper()
+	waittest.Until(s.t, time.Minute, fmt.Sprint(n, " reads"), func() bool { return s.CountReads() >= n })
+}
 
 // ListKeys returns the keys of all objects, ascending.
 func (s *Store) ListKeys() (keys []string) {
