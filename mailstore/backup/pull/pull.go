@@ -412,7 +412,7 @@ func (s *session) storeSealed(ctx context.Context, k wire.Kind, b []byte) (uint3
 }
 
 // sealedBatch is how many chunks are asked for at a time.
-const sealedBatch = 256
+const sealedBatch = 1024
 
 // fetchRows lists the chunks of a group's rows, and fetches those that the repository lacks.
 func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *repo.Parts) error {

@@ -1,7 +1,6 @@
 package source
 
 import (
-	"bytes"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
@@ -239,80 +238,28 @@ func (x *session) release() error {
 	return errors.Join(errs...)
 }
 
-// Sizes of chunks, in bytes of records.
-const (
-	minChunk = 16 << 10
-	avgChunk = 64 << 10 // over minChunk
-	maxChunk = 1 << 20
-)
-
-// isChunkBoundary reports whether a chunk may end before this row. It depends on the row
-// alone, so that a change elsewhere moves no boundary but the next.
-func isChunkBoundary(key []byte, size int) bool {
-	h := sha256.Sum256(key)
-	return binary.BigEndian.Uint64(h[:8])%avgChunk < uint64(size)
-}
-
-// endsChunk reports whether a chunk of chunkSize bytes ends before this row.
-func endsChunk(chunkSize int, key []byte, size int) bool {
-	if chunkSize+size > maxChunk {
-		return true
-	}
-	return chunkSize >= minChunk && isChunkBoundary(key, size)
-}
-
-// walkChunks cuts the rows of a group after a key into chunks and calls fn for each;
-// fn returns false to stop. records is only valid during the call.
-func (p *pinned) walkChunks(after []byte, fn func(from []byte, rows int, records []byte) (bool, error)) error {
-	var records []byte
-	rows := 0
-	from := bytes.Clone(after)
-	last := bytes.Clone(after)
-	more := true
-	err := p.view.Rows(after, func(key, row []byte) (bool, error) {
-		size := len(key) + len(row) + 4
-		if rows > 0 && endsChunk(len(records), key, size) {
-			var err error
-			more, err = fn(from, rows, records)
-			if err != nil || !more {
-				return false, err
-			}
-			from = append(from[:0:0], last...)
-			records, rows = records[:0], 0
-		}
-		records = machine.AppendRecord(records, key, row)
-		rows++
-		last = append(last[:0], key...)
-		return true, nil
-	})
-	if err != nil {
-		return err
-	}
-	if more && rows > 0 {
-		if _, err := fn(from, rows, records); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // serveChunkIDs lists the ids of a group's chunks, in order.
 func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
 	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
 	}
+	_, empty, err := x.sealer.Chunk(0, nil)
+	if err != nil {
+		return err
+	}
+	sizes := chooseChunkSizes(len(empty))
 	return x.use(func() error {
 		var list []chunk
 		sum := sha256.New()
-		err := p.walkChunks(nil, func(from []byte, rows int, records []byte) (bool, error) {
-			c := chunk{from: bytes.Clone(from), rows: rows, id: x.sealer.ChunkID(uint32(p.id), records)}
+		err := walkChunks(p.view, sizes, func(from []byte, rows int, records []byte) error {
+			c := chunk{from: from, rows: rows, id: x.sealer.ChunkID(uint32(p.id), records)}
 			list = append(list, c)
 			sum.Write(c.id[:])
 			if len(list)%256 == 0 && !x.touch() {
-				return false, errNoSession
+				return errNoSession
 			}
-			return true, wire.Write(w, wire.KindChunk, c.id[:], binary.BigEndian.AppendUint32(nil, uint32(len(records))))
+			return wire.Write(w, wire.KindChunk, c.id[:], binary.BigEndian.AppendUint32(nil, uint32(len(records))))
 		})
 		if err != nil {
 			return endStream(w, err)
