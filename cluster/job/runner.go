@@ -128,8 +128,19 @@ func (w *worker) repeatRuns(ctx context.Context) {
 	w.resetJob()
 }
 
-// yieldToClients waits while the node is busy, and reports whether the job goes on. The wait is no
-// part of a run, so it holds nothing and cannot make the job overdue.
+// Yield reports progress, and in a job with Yields then waits as before a run. Call it between the pieces
+// of long work, on the step's own goroutine, and without a lock or a snapshot.
+func Yield(ctx context.Context) {
+	ReportProgress(ctx)
+	w, ok := ctx.Value(workerKey{}).(*worker)
+	_, hasDeadline := ctx.Deadline() // a wait would use up the time of a call
+	if ok && !hasDeadline {
+		w.yieldToClients(ctx)
+	}
+}
+
+// yieldToClients waits while the node is busy, and reports whether the job goes on. The wait counts as
+// progress, so it cannot make the job overdue.
 func (w *worker) yieldToClients(ctx context.Context) bool {
 	for w.Yields && w.isBusy != nil && w.isBusy() && !isRelieved(w.When) {
 		if time.Since(w.yieldBegan) >= yieldPeriod {
@@ -140,6 +151,7 @@ func (w *worker) yieldToClients(ctx context.Context) bool {
 			break
 		}
 		w.yielded += yieldStep
+		ReportProgress(ctx)
 	}
 	return ctx.Err() == nil
 }

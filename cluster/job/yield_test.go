@@ -31,3 +31,24 @@ func TestScansYieldWithinABound(t *testing.T) {
 		}
 	})
 }
+
+func TestRunYieldsBetweenItems(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isBusy, isDone atomic.Bool
+		r := Runner{IsBusy: isBusy.Load}
+		r.Start(t.Context(), Job{Name: "scan", Limit: 5 * time.Second, Yields: true, Step: NewStep(func(ctx context.Context) error {
+			isBusy.Store(true)
+			Yield(ctx)
+			isDone.Store(true)
+			return nil
+		})})
+		time.Sleep(maxYield - time.Second)
+		if isDone.Load() || len(r.ListConditions()) > 0 {
+			t.Errorf("the run has not waited, or is overdue: %v", r.ListConditions())
+		}
+		time.Sleep(2 * time.Second)
+		if !isDone.Load() {
+			t.Error("the wait has no bound")
+		}
+	})
+}
