@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -222,9 +223,9 @@ func (s *Service) ListDNSWarnings() (lines []condition.Condition) {
 
 // These constants set the pace of the regular check.
 const (
-	checkTick      = time.Second     // at most one customer in each
-	pollMembers    = 6 * time.Second // unless the directory changes
-	firstRetry     = 3 * time.Second
+	checkTick      = time.Second      // at most one customer in each
+	pollMembers    = 6 * time.Second  // unless the directory changes
+	maxRetries     = 20               // of a faulty domain in one interval
 	checkEvery     = time.Minute      // the provider, and the customers of a small cluster
 	timePerDomain  = 10 * time.Second // the interval of customers grows by this for each
 	transientLimit = 30 * time.Minute // a fault that lasts longer is not transient
@@ -249,7 +250,7 @@ func (p *schedule) advance(v verdict, now time.Time, interval time.Duration) (st
 		p.since = now
 	}
 	age := now.Sub(p.since)
-	p.due = now.Add(min(max(age/10, firstRetry), interval))
+	p.due = now.Add(min(max(age/10, interval/maxRetries), interval))
 	return (v == wrong && age > 0) || age >= transientLimit
 }
 
@@ -342,6 +343,9 @@ func (r *Rota) refresh(ctx context.Context) error {
 			domains[name] = &schedule{}
 		}
 	}
+	if r.domains == nil {
+		spreadChecks(domains, time.Now())
+	}
 	r.domains = domains
 	r.seen = changes
 	r.settings = settings
@@ -350,6 +354,23 @@ func (r *Rota) refresh(ctx context.Context) error {
 		return nil
 	}
 	return r.dropStaleResults(ctx, p.Domain)
+}
+
+// computeInterval returns the time between two checks of a correct domain, in a rota of the given size.
+func computeInterval(domains int) time.Duration {
+	return max(checkEvery, time.Duration(domains)*timePerDomain)
+}
+
+// spreadChecks lets a new leader go on at the usual pace, because an election changes no record. The
+// order is random, so frequent elections keep no domain from its check. A few domains are due at once.
+func spreadChecks(domains map[string]*schedule, now time.Time) {
+	span := computeInterval(len(domains)) - checkEvery
+	if span == 0 {
+		return
+	}
+	for _, plan := range domains {
+		plan.due = now.Add(rand.N(span))
+	}
 }
 
 // formatInputs returns a text that changes whenever the records of the rota's domains do.
@@ -432,7 +453,7 @@ func (r *Rota) CheckNext(ctx context.Context) (job.Result, error) {
 // checkDomain checks one domain, advances its schedule and stores a confirmed verdict.
 func (r *Rota) checkDomain(ctx context.Context, domain string, plan *schedule) error {
 	s := r.Service
-	interval := max(checkEvery, time.Duration(len(r.domains))*timePerDomain)
+	interval := computeInterval(len(r.domains))
 	k, err := s.readLocalKeys(domain)
 	if err != nil {
 		return err

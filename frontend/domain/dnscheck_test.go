@@ -211,7 +211,40 @@ func TestFailureOfDNS(t *testing.T) {
 	}
 }
 
+// A new leader with many domains keeps the usual pace, but checks a new domain at once.
+func TestManyDomains(t *testing.T) {
+	w, ctx := newWorld(t), t.Context()
+	w.provider = Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
+	w.must(w.AddDomain(ctx, "example.net"))
+	const customers = 30
+	for i := range customers {
+		w.must(w.AddDomain(ctx, fmt.Sprintf("customer%d.example", i)))
+	}
+	r := &Rota{Monitor: &Monitor{Service: w.Service}, Customers: true}
+	start := time.Now()
+	interval := computeInterval(customers)
+	w.must(nil, r.refresh(ctx))
+	for name, plan := range r.domains {
+		if plan.due.Before(start) || time.Until(plan.due) > interval {
+			t.Errorf("%s is due in %s", name, time.Until(plan.due))
+		}
+	}
+
+	w.must(w.AddDomain(ctx, "new.example"))
+	r.Notify()
+	w.must(nil, r.refresh(ctx))
+	plan := r.domains["new.example"]
+	if !plan.due.IsZero() {
+		t.Error("a new domain waits for its first check")
+	}
+	plan.advance(wrong, start, interval)
+	if pause := plan.due.Sub(start); pause != 15*time.Second {
+		t.Errorf("a wrong domain is checked again after %s", pause)
+	}
+}
+
 func TestSchedule(t *testing.T) {
+	const firstRetry = 3 * time.Second
 	var p schedule
 	start := time.Now()
 	for _, step := range []struct {
