@@ -103,7 +103,7 @@ type accountListCmd struct {
 }
 
 func (c *accountListCmd) Run(e *env, a adminClient) error {
-	all, err := listMatchingAccounts(e.ctx, a, c.Customer, c.Plan)
+	all, err := listMatchingAccounts(e.ctx, a, &adminpb.ListAccountsRequest{Customer: c.Customer, Plan: c.Plan, Brief: !c.JSON})
 	if err != nil {
 		return err
 	}
@@ -343,16 +343,15 @@ func formatLimit(n uint64) string {
 }
 
 func listAccounts(ctx context.Context, a adminClient) (*adminpb.ListAccountsResponse, error) {
-	return listMatchingAccounts(ctx, a, "", "")
+	return listMatchingAccounts(ctx, a, &adminpb.ListAccountsRequest{})
 }
 
 func listMatchingAccounts(
-	ctx context.Context, a adminClient, customer, plan string,
+	ctx context.Context, a adminClient, request *adminpb.ListAccountsRequest,
 ) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
-	after := ""
 	for {
-		r, err := a.ListAccounts(ctx, &adminpb.ListAccountsRequest{After: after, Customer: customer, Plan: plan})
+		r, err := a.ListAccounts(ctx, request)
 		if err != nil {
 			return nil, err
 		}
@@ -360,7 +359,7 @@ func listMatchingAccounts(
 		if r.Next == "" {
 			return all, nil
 		}
-		after = r.Next
+		request.After = r.Next
 	}
 }
 

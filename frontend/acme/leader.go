@@ -58,10 +58,11 @@ type leader struct {
 	// recovering and fetching are set while startChore runs their step.
 	recovering, fetching atomic.Bool
 
-	mu              sync.Mutex
-	names           map[string]*entry
-	listed          time.Time // when the domains were read
-	lookups, orders int       // running for customers
+	mu                sync.Mutex
+	names             map[string]*entry
+	domains, ownNames []string // as listNames last marked them
+	isListed          bool
+	lookups, orders   int // running for customers
 }
 
 // entry is a name that is needed or has a record. It is guarded by leader.mu.
@@ -151,7 +152,7 @@ func (l *leader) startDueWork() error {
 	if err != nil {
 		return err
 	}
-	if err := l.listNames(v, len(st.Requests) > 0); err != nil {
+	if err := l.listNames(v); err != nil {
 		return err
 	}
 	if st.NextKey != nil || len(st.StolenKeys)+len(st.StolenAccounts) > 0 {
@@ -204,16 +205,19 @@ func (l *leader) startChore(busy *atomic.Bool, complaint string, step func() err
 	})
 }
 
-// listNames marks the names that are needed. Unless now is set, it does so only once in tickEvery.
-func (l *leader) listNames(v survey, now bool) error {
-	if !now && time.Since(l.listed) < tickEvery {
-		return nil
-	}
+// listNames marks the names that are needed, if they have changed.
+func (l *leader) listNames(v survey) error {
 	domains, err := l.cfg.Lookup.ListDomainNames()
 	if err != nil {
 		return err
 	}
-	l.listed = time.Now()
+	ownNames := listOwnNames(l.settings, v.nodes)
+	if l.isListed && slices.Equal(domains, l.domains) && slices.Equal(ownNames, l.ownNames) {
+		return nil
+	}
+	l.domains = domains
+	l.ownNames = ownNames
+	l.isListed = true
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, e := range l.names {
@@ -225,7 +229,7 @@ func (l *leader) listNames(v survey, now bool) error {
 		}
 		return l.names[name]
 	}
-	for _, name := range listOwnNames(l.settings, v.nodes) {
+	for _, name := range ownNames {
 		find(name).own = true
 	}
 	for _, name := range l.settings.ExtraHosts {

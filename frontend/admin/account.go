@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"strconv"
 	"time"
 
 	"connectrpc.com/connect"
@@ -21,9 +20,9 @@ const callTimeout = 10 * time.Second
 // maxPage bounds the accounts or audit records in one answer.
 const maxPage = 1000
 
-// describeAccount adds what the account's mail group knows.
-func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*adminpb.Account, error) {
-	a := &adminpb.Account{
+// encodeAccountInfo returns what the directory's row and addresses say about an account.
+func encodeAccountInfo(i lookup.AccountInfo) *adminpb.Account {
+	return &adminpb.Account{
 		Id:            i.ID.String(),
 		Addresses:     i.Addresses,
 		Status:        i.Status.String(),
@@ -32,7 +31,17 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 		QuotaMessages: i.QuotaMessages,
 		Locked:        i.Locked,
 	}
-	if i.Status != lookup.Active && i.Status != lookup.Suspended && i.Status != lookup.Reopenable {
+}
+
+// hasDetails reports whether more can be said about an account than encodeAccountInfo does.
+func hasDetails(i lookup.AccountInfo) bool {
+	return i.Status == lookup.Active || i.Status == lookup.Suspended || i.Status == lookup.Reopenable
+}
+
+// describeAccount adds what the account's records and its mail group know.
+func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*adminpb.Account, error) {
+	a := encodeAccountInfo(i)
+	if !hasDetails(i) {
 		return a, nil
 	}
 	acct, err := s.c.Lookup.Open(ctx, i.ID)
@@ -137,51 +146,6 @@ func (s *Server) accountResponse(ctx context.Context, address string) (*adminpb.
 		return nil, err
 	}
 	return s.describeAccount(ctx, i)
-}
-
-// ListAccounts lists accounts in the order of their ids, a page at a time.
-func (s *Server) ListAccounts(ctx context.Context, r *adminpb.ListAccountsRequest) (*adminpb.ListAccountsResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	var after mailstore.AccountID
-	if r.After != "" {
-		n, err := strconv.ParseUint(r.After, 16, 64)
-		if err != nil {
-			return nil, connect.NewError(connect.CodeInvalidArgument, err)
-		}
-		after = mailstore.AccountID(n)
-	}
-	limit := int(r.Limit)
-	if limit <= 0 || limit > maxPage {
-		limit = maxPage
-	}
-	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, err
-	}
-	infos, err := s.c.Lookup.Accounts(after, limit)
-	if err != nil {
-		return nil, err
-	}
-	out := &adminpb.ListAccountsResponse{}
-	for _, i := range infos {
-		visible, err := s.c.Provision.Directory.HidePrivate(ctx, i)
-		if err != nil {
-			return nil, err
-		}
-		a, err := s.describeAccount(ctx, visible)
-		if err != nil {
-			return nil, err
-		}
-		matchesCustomer := r.Customer == "" || r.Customer == a.Customer
-		matchesPlan := r.Plan == "" || r.Plan == a.Plan
-		if matchesCustomer && matchesPlan {
-			out.Accounts = append(out.Accounts, a)
-		}
-	}
-	if len(infos) == limit {
-		out.Next = infos[limit-1].ID.String()
-	}
-	return out, nil
 }
 
 // ShowAccount shows one account.

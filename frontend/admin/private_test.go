@@ -90,6 +90,9 @@ func TestTokenSeesNoPrivateAlias(t *testing.T) {
 			t.Errorf("%s: %s", method, answer)
 		}
 	}
+	if answer := fmt.Sprint(r.want("ok", secret, "ListAccounts", `{"brief":true}`)); strings.Contains(answer, "shop@") {
+		t.Errorf("the brief list: %s", answer)
+	}
 	i, err := r.srv.c.Provision.Directory.Resolve(t.Context(), "shop@example.org")
 	if err != nil || len(i.Addresses) != 2 {
 		t.Errorf("the operator sees %q, %v", i.Addresses, err)

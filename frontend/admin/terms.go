@@ -36,11 +36,7 @@ func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
 	out.NextStep = st.NextStep
 	out.NextStepAt = formatMoment(st.NextStepAt)
 	out.Renews = st.Renews
-	if st.ClosedBy == lookup.ClosedBySignUp {
-		out.Status = "pending"
-	} else {
-		out.ClosedBy = st.ClosedBy
-	}
+	addClosure(out, st.ClosedBy)
 	out.Obstacle = st.Obstacle
 	return nil
 }

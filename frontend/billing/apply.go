@@ -26,14 +26,14 @@ type outcome struct {
 }
 
 // applyItem applies a checkout, an invoice or a change of a subscription to its account.
-func (s *Service) applyItem(ctx context.Context, accounts *directory, item Item) (out outcome, err error) {
+func (s *Service) applyItem(ctx context.Context, item Item) (out outcome, err error) {
 	e := item.Event
 	out.account = item.Account
 	if e.Kind == stripe.Unreadable {
 		out.obstacle = "it cannot be read (" + e.Problem + ")"
 		return out, nil
 	}
-	out.account, err = accounts.chooseAccount(item)
+	out.account, err = s.chooseAccount(ctx, item)
 	if errors.Is(err, errClaimed) {
 		return outcome{account: item.Account, obstacle: err.Error()}, nil
 	}
@@ -98,7 +98,7 @@ func (s *Service) changeLedger(ctx context.Context, id mailstore.AccountID, edit
 		if err != nil {
 			return provision.TermsChange{}, err
 		}
-		return b.change, commit.EditRecord(c, recordIDs, func(ids *ledgerIDs) error {
+		return b.change, commit.EditRecord(c, lookup.RecordStripeIDs, func(ids *lookup.StripeIDs) error {
 			*ids = b.listIDs()
 			return nil
 		})

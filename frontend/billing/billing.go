@@ -129,7 +129,7 @@ func (s *Service) ReceiveEvent(ctx context.Context, e stripe.Event) error {
 			return err
 		}
 	}
-	if err := s.advanceItem(ctx, &directory{Service: s}, item); err != nil {
+	if err := s.advanceItem(ctx, item); err != nil {
 		return err
 	}
 	return s.retrySubscription(ctx, e.Subscription)
@@ -168,7 +168,6 @@ func (s *Service) advanceItems(ctx context.Context, items []Item) error {
 	slices.SortStableFunc(items, func(a, b Item) int {
 		return compareBools(a.Event.Kind == stripe.Checkout, b.Event.Kind == stripe.Checkout)
 	})
-	accounts := &directory{Service: s}
 	events := job.NewBatch(ctx, "Stripe's event", 2*callTimeout)
 	waits := map[string]bool{}
 	for _, item := range items {
@@ -180,7 +179,7 @@ func (s *Service) advanceItems(ctx context.Context, items []Item) error {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			defer cancel()
 			waits[subscription] = true // it stays so after a panic
-			err := s.advanceItem(ctx, accounts, item)
+			err := s.advanceItem(ctx, item)
 			waits[subscription] = isTemporary(err)
 			return err
 		})
@@ -189,16 +188,16 @@ func (s *Service) advanceItems(ctx context.Context, items []Item) error {
 }
 
 // advanceItem does what is due for an item, which need not be stored yet.
-func (s *Service) advanceItem(ctx context.Context, accounts *directory, item Item) error {
+func (s *Service) advanceItem(ctx context.Context, item Item) error {
 	switch {
 	case item.hasExpired(s.Now()):
 		return s.removeItem(ctx, item)
 	case item.State != Waiting:
 		return nil
 	case item.isReturn():
-		return s.reportReturn(ctx, accounts, item)
+		return s.reportReturn(ctx, item)
 	}
-	result, err := s.applyItem(ctx, accounts, item)
+	result, err := s.applyItem(ctx, item)
 	if isTemporary(err) {
 		return err
 	}

@@ -1,6 +1,10 @@
 package billing
 
+// This file finds accounts by Stripe's ids. The account table is only in memory, so there is no stored
+// index that erasure could miss.
+
 import (
+	"context"
 	"errors"
 	"slices"
 
@@ -9,19 +13,8 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// recordIDs names the account's record that holds its ledgerIDs. Frozen.
-const recordIDs = "stripe/ids"
-
-// ledgerIDs repeats those ids of a ledger by which events name its account. It is a small fraction of the
-// ledger, and so can be read for all accounts. The JSON is frozen.
-type ledgerIDs struct {
-	Subscriptions  []string `json:"subscriptions,omitempty"`
-	Customers      []string `json:"customers,omitempty"`
-	PaymentIntents []string `json:"payment_intents,omitempty"`
-}
-
-func (l *ledger) listIDs() ledgerIDs {
-	ids := ledgerIDs{Customers: slices.Compact(slices.Sorted(slices.Values(l.listCustomers())))}
+func (l *ledger) listIDs() lookup.StripeIDs {
+	ids := lookup.StripeIDs{Customers: slices.Compact(slices.Sorted(slices.Values(l.listCustomers())))}
 	for _, s := range l.Subscriptions {
 		ids.Subscriptions = append(ids.Subscriptions, s.ID)
 	}
@@ -33,53 +26,44 @@ func (l *ledger) listIDs() ledgerIDs {
 	return ids
 }
 
-// directory finds accounts by Stripe's ids. It reads those of all accounts at the first question, like
-// the sweep that follows each change of an account. So there is no index that erasure could miss.
-type directory struct {
-	*Service
-	ids            map[mailstore.AccountID]ledgerIDs
-	bySubscription map[string]mailstore.AccountID
-	byReference    map[string][]mailstore.AccountID // by lookup.Terms.Customer
-}
-
-// readIDs leaves out damaged records. The events of their accounts then wait, and the operator sees them.
-func (d *directory) readIDs() error {
-	if d.ids != nil {
-		return nil
+// findHolders returns the accounts whose stored record has one of Stripe's ids in a given list. The table
+// leaves out damaged records. The events of their accounts then wait, and the operator sees them.
+func (s *Service) findHolders(
+	ctx context.Context, id string, list func(lookup.StripeIDs) []string,
+) ([]mailstore.AccountID, error) {
+	candidates, err := s.Lookup.FindReference(ctx, id)
+	if err != nil {
+		return nil, err
 	}
-	all, err := lookup.ListAccountRecords[ledgerIDs](d.Lookup, recordIDs)
-	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-		return err
-	}
-	d.ids = all
-	d.bySubscription = map[string]mailstore.AccountID{}
-	for account, ids := range all {
-		for _, subscription := range ids.Subscriptions {
-			d.bySubscription[subscription] = account
+	var holders []mailstore.AccountID
+	for _, account := range candidates {
+		ids, err := lookup.PeekAccountRecord[lookup.StripeIDs](s.Lookup, account, lookup.RecordStripeIDs)
+		if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+			return nil, err
+		}
+		if slices.Contains(list(ids), id) {
+			holders = append(holders, account)
 		}
 	}
-	return nil
+	return holders, nil
+}
+
+// findOwner returns the account to which a subscription is bound, or 0.
+func (s *Service) findOwner(ctx context.Context, subscription string) (mailstore.AccountID, error) {
+	owners, err := s.findHolders(ctx, subscription, func(ids lookup.StripeIDs) []string { return ids.Subscriptions })
+	if err != nil || len(owners) == 0 {
+		return 0, err
+	}
+	return owners[0], nil
 }
 
 // findCustomer returns the account with a customer reference, or 0 if there is not exactly one.
-func (d *directory) findCustomer(customer string) (mailstore.AccountID, error) {
-	if customer == "" {
-		return 0, nil
+func (s *Service) findCustomer(ctx context.Context, customer string) (mailstore.AccountID, error) {
+	accounts, err := s.Lookup.FindCustomer(ctx, customer)
+	if err != nil || len(accounts) != 1 {
+		return 0, err
 	}
-	if d.byReference == nil {
-		all, err := d.Lookup.ListTerms()
-		if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-			return 0, err
-		}
-		d.byReference = map[string][]mailstore.AccountID{}
-		for id, t := range all {
-			d.byReference[t.Customer] = append(d.byReference[t.Customer], id)
-		}
-	}
-	if len(d.byReference[customer]) != 1 {
-		return 0, nil
-	}
-	return d.byReference[customer][0], nil
+	return accounts[0], nil
 }
 
 // errClaimed is the obstacle of an event that would give a subscription to a second account.
@@ -87,21 +71,21 @@ var errClaimed = errors.New("its subscription belongs to another account")
 
 // chooseAccount returns the account to which an item is to be applied, or 0, or errClaimed. That is the
 // item's own account, unless that is erased and the operator has given its subscription to another.
-func (d *directory) chooseAccount(item Item) (mailstore.AccountID, error) {
+func (s *Service) chooseAccount(ctx context.Context, item Item) (mailstore.AccountID, error) {
 	if item.Account == 0 {
-		return d.findSubscriber(item.Event)
+		return s.findSubscriber(ctx, item.Event)
 	}
 	if item.Event.Subscription == "" {
 		return item.Account, nil
 	}
-	if err := d.readIDs(); err != nil {
+	owner, err := s.findOwner(ctx, item.Event.Subscription)
+	if err != nil {
 		return 0, err
 	}
-	owner, ok := d.bySubscription[item.Event.Subscription]
-	if !ok || owner == item.Account {
+	if owner == 0 || owner == item.Account {
 		return item.Account, nil
 	}
-	info, err := d.Lookup.AccountByID(item.Account)
+	info, err := s.Lookup.AccountByID(item.Account)
 	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 		return 0, err
 	}
@@ -113,44 +97,42 @@ func (d *directory) chooseAccount(item Item) (mailstore.AccountID, error) {
 
 // findSubscriber returns the account of an event's subscription, or 0. An account of which Stripe has
 // reported nothing yet is also found by its customer reference, which the operator has set.
-func (d *directory) findSubscriber(e stripe.Event) (mailstore.AccountID, error) {
+func (s *Service) findSubscriber(ctx context.Context, e stripe.Event) (mailstore.AccountID, error) {
 	if e.Subscription == "" {
 		return 0, nil
 	}
-	if err := d.readIDs(); err != nil {
+	owner, err := s.findOwner(ctx, e.Subscription)
+	if err != nil || owner != 0 {
+		return owner, err
+	}
+	id, err := s.findCustomer(ctx, e.Customer)
+	if err != nil || id == 0 {
 		return 0, err
 	}
-	if id, ok := d.bySubscription[e.Subscription]; ok {
-		return id, nil
-	}
-	id, err := d.findCustomer(e.Customer)
-	if err != nil {
+	known, err := lookup.PeekAccountRecord[*lookup.StripeIDs](s.Lookup, id, lookup.RecordStripeIDs)
+	if err != nil || known != nil {
 		return 0, err
-	}
-	if _, isKnown := d.ids[id]; isKnown {
-		return 0, nil
 	}
 	return id, nil
 }
 
 // findPayer returns the account whose payment a refund or dispute is about, or 0. Only a prepaid period
 // is known by its payment intent, and a dispute names no customer.
-func (d *directory) findPayer(e stripe.Event) (mailstore.AccountID, error) {
-	if err := d.readIDs(); err != nil {
+func (s *Service) findPayer(ctx context.Context, e stripe.Event) (mailstore.AccountID, error) {
+	payers, err := s.findHolders(ctx, e.PaymentIntent, func(ids lookup.StripeIDs) []string { return ids.PaymentIntents })
+	if err != nil {
 		return 0, err
 	}
-	var customers []mailstore.AccountID
-	for account, ids := range d.ids {
-		if slices.Contains(ids.PaymentIntents, e.PaymentIntent) {
-			return account, nil
-		}
-		if slices.Contains(ids.Customers, e.Customer) {
-			customers = append(customers, account)
-		}
+	if len(payers) > 0 {
+		return payers[0], nil
+	}
+	customers, err := s.findHolders(ctx, e.Customer, func(ids lookup.StripeIDs) []string { return ids.Customers })
+	if err != nil {
+		return 0, err
 	}
 	switch len(customers) {
 	case 0:
-		return d.findCustomer(e.Customer)
+		return s.findCustomer(ctx, e.Customer)
 	case 1:
 		return customers[0], nil
 	}

@@ -196,7 +196,7 @@ func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 		if item.State != Waiting || !item.isPayment() || item.Event.Kind == stripe.Unreadable {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "%s is not a readable payment that waits", id)
 		}
-		if err := s.checkUnclaimed(item.Event.Subscription, account.ID); err != nil {
+		if err := s.checkUnclaimed(ctx, item.Event.Subscription, account.ID); err != nil {
 			return err
 		}
 		item.Account = account.ID
@@ -206,7 +206,7 @@ func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.advanceItem(ctx, &directory{Service: s}, assigned); err != nil {
+	if err := s.advanceItem(ctx, assigned); err != nil {
 		return err
 	}
 	if err := s.retrySubscription(ctx, assigned.Event.Subscription); err != nil {
@@ -221,13 +221,12 @@ func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 }
 
 // checkUnclaimed returns mailstore.ErrExists if a subscription belongs to another account than id.
-func (s *Service) checkUnclaimed(subscription string, id mailstore.AccountID) error {
-	accounts := &directory{Service: s}
-	if err := accounts.readIDs(); err != nil {
+func (s *Service) checkUnclaimed(ctx context.Context, subscription string, id mailstore.AccountID) error {
+	owner, err := s.findOwner(ctx, subscription)
+	if err != nil {
 		return err
 	}
-	owner, ok := accounts.bySubscription[subscription]
-	if ok && owner != id {
+	if owner != 0 && owner != id {
 		return mailstore.NewError(mailstore.ErrExists,
 			"the subscription %s belongs to %s", subscription, s.Lookup.NameAccount(owner))
 	}

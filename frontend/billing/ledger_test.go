@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 func TestPrepaidPeriodEndsInItsMonth(t *testing.T) {
@@ -39,7 +40,7 @@ func TestStoredFormats(t *testing.T) {
 	const date = `"2027-01-01T00:00:00Z"`
 	for want, value := range map[string]any{
 		`{"secrets":["s"],"theft":1}`: endpoint{[]string{"s"}, 1},
-		`{"subscriptions":["sub"],"customers":["cus"],"payment_intents":["pi"]}`: ledgerIDs{
+		`{"subscriptions":["sub"],"customers":["cus"],"payment_intents":["pi"]}`: lookup.StripeIDs{
 			[]string{"sub"}, []string{"cus"}, []string{"pi"},
 		},
 		`{"subscriptions":[{"id":"sub","customer":"cus","changed":T,"stopped":true,"ended":true}],` +

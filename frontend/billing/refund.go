@@ -15,9 +15,9 @@ import (
 
 // reportReturn mails a refund or dispute to the operator, who decides what it means for the account:
 // it may be partial, or a gift. If the mail fails, the item waits and the sweep tries again.
-func (s *Service) reportReturn(ctx context.Context, accounts *directory, item Item) error {
+func (s *Service) reportReturn(ctx context.Context, item Item) error {
 	var err error
-	item.Account, err = accounts.findPayer(item.Event)
+	item.Account, err = s.findPayer(ctx, item.Event)
 	if err != nil {
 		return err
 	}

@@ -162,7 +162,7 @@ func (s *Service) countAddresses(ctx context.Context) (map[string]int, error) {
 	if err := s.Lookup.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	return s.Lookup.Domains()
+	return s.Lookup.CountAddresses(ctx)
 }
 
 // findReceiver returns the main address of the account that receives mail for an

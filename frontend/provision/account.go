@@ -145,7 +145,7 @@ type addition struct {
 // addOrRepeat creates an account in an existing domain, or finds that an earlier call has done so.
 // The operator's first account becomes the default postmaster.
 func (s *Accounts) addOrRepeat(ctx context.Context, n NewAccount, add commit.AddAccount) (addition, error) {
-	others, err := s.Lookup.Accounts(0, 1)
+	hasOthers, err := s.Lookup.HasAccounts()
 	if err != nil {
 		return addition{}, err
 	}
@@ -163,7 +163,7 @@ func (s *Accounts) addOrRepeat(ctx context.Context, n NewAccount, add commit.Add
 	if err != nil {
 		return addition{}, err
 	}
-	if len(others) > 0 || !n.Operator {
+	if hasOthers || !n.Operator {
 		return addition{notes: notes}, nil
 	}
 

@@ -24,7 +24,7 @@ type Closures struct {
 	Terms         *Terms
 	Preservations *Preservations
 
-	summary erasureSummary
+	pending pendingAccounts
 }
 
 // Closed is the result of closing or erasing an account.

@@ -3,6 +3,8 @@ package provision
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -14,8 +16,9 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// summaryShare is the ratio of the time for which a summary is reused to the time that it took.
-const summaryShare = 100
+// pendingRefresh is when a mark without a next step is looked at again. Each mark has such a time, so
+// that the agenda also visits an account that an install has removed.
+const pendingRefresh = 24 * time.Hour
 
 // Pending is an account that is closed or preserved, or that non-payment is going to close.
 type Pending struct {
@@ -39,100 +42,168 @@ func (s *Closures) ListPending(ctx context.Context) (pending []Pending, pause st
 	if err != nil {
 		return nil, "", err
 	}
-	all, err := s.Lookup.ListTerms()
+	now, marks, err := s.findPendingAccounts(ctx)
 	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, "", err
 	}
-	return s.readPending(all)
+	pending, err = s.readPending(now, marks)
+	return pending, now.Pause, err
 }
 
-// readPending is ListPending from this node's state, given the terms of all accounts.
-func (s *Closures) readPending(all map[mailstore.AccountID]lookup.Terms) (pending []Pending, pause string, err error) {
-	now, err := s.Settings.ReadSituation()
-	if err != nil {
-		return nil, "", err
-	}
-	for id, t := range all {
-		isUnpaid := s.Terms.isUnpaid(now, id, t)
-		if !isUnpaid && t.Closure.By == "" && !t.IsPreserved() {
-			continue
-		}
-		i, err := s.Lookup.AccountByID(id)
+// readPending describes the accounts of some marks that are still pending, sorted by address.
+func (s *Closures) readPending(now Situation, marks []pendingMark) ([]Pending, error) {
+	var all []Pending
+	for _, mark := range marks {
+		profile, _ := s.Lookup.RecallProfile(mark.account)
+		t, err := s.Lookup.RecallTerms(profile)
 		if err != nil {
-			return nil, "", err
+			return nil, err
 		}
-		if len(i.Addresses) == 0 { // it was erased meanwhile
-			continue
+		if p, ok := s.describePending(now, profile, t); ok {
+			all = append(all, p)
 		}
-		outlook := s.Terms.findOutlook(now, i, t)
-		if t.Closure.By != "" && t.IsPreserved() {
-			outlook = Outlook{Obstacle: explainPreservation(t)}
-		}
-		pending = append(pending, Pending{
-			Address:        i.Addresses[0],
-			PaidUntil:      t.PaidUntil,
-			Step:           t.Unpaid.Step.String(),
-			ClosedBy:       t.Closure.By,
-			PreservedUntil: t.Preservation.Until,
-			Outlook:        outlook,
-			account:        i,
-			isUnpaid:       isUnpaid,
-		})
 	}
-	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })
-	return pending, now.Pause, nil
+	slices.SortFunc(all, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })
+	return all, nil
 }
 
-// erasureSummary caches the lines of cluster status, because making them reads all accounts.
-type erasureSummary struct {
-	mu         sync.Mutex
-	expires    time.Time
-	conditions []condition.Condition
+// describePending describes an account with the terms t, and reports whether it is pending.
+func (s *Closures) describePending(now Situation, p lookup.Profile, t lookup.Terms) (Pending, bool) {
+	isUnpaid := s.Terms.isUnpaid(now, p.ID, t)
+	if !isUnpaid && t.Closure.By == "" && !t.IsPreserved() {
+		return Pending{}, false
+	}
+	i := p.BuildInfo()
+	if len(i.Addresses) == 0 {
+		return Pending{}, false
+	}
+	outlook := s.Terms.findOutlook(now, i, t)
+	if t.Closure.By != "" && t.IsPreserved() {
+		outlook = Outlook{Obstacle: explainPreservation(t)}
+	}
+	return Pending{
+		Address:        i.Addresses[0],
+		PaidUntil:      t.PaidUntil,
+		Step:           t.Unpaid.Step.String(),
+		ClosedBy:       t.Closure.By,
+		PreservedUntil: t.Preservation.Until,
+		Outlook:        outlook,
+		account:        i,
+		isUnpaid:       isUnpaid,
+	}, true
+}
+
+// pendingAccounts keeps a mark for each pending account, so that cluster status need not read them.
+type pendingAccounts struct {
+	mu     sync.Mutex
+	agenda lookup.Agenda
+	marks  map[mailstore.AccountID]pendingMark
+}
+
+// pendingMark is what cluster status needs of a Pending. Its times are Unix times, or 0.
+type pendingMark struct {
+	account                                   mailstore.AccountID
+	erasure                                   int64
+	due                                       int64 // see Outlook
+	isSignUp, isClosed, isUnpaid, isPreserved bool
+}
+
+// findPendingAccounts returns the marks of all pending accounts, from this node's state. If some
+// accounts are damaged, it returns the others with the error.
+func (s *Closures) findPendingAccounts(ctx context.Context) (Situation, []pendingMark, error) {
+	known := &s.pending
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	if known.marks == nil {
+		known.marks = map[mailstore.AccountID]pendingMark{}
+		known.agenda.Lookup = s.Lookup
+	}
+	now, inputs, err := s.Settings.ReadSweepInputs()
+	if err != nil {
+		// Without %w, because callers go on after the damage of an account.
+		return Situation{}, nil, fmt.Errorf("read the state of erasure: %v", err)
+	}
+	err = known.agenda.VisitAccounts(ctx, now.Time, inputs, func(_ context.Context, p lookup.Profile) (time.Time, error) {
+		return s.markAccount(now, p)
+	})
+	return now, slices.Collect(maps.Values(known.marks)), err
+}
+
+// markAccount sets or removes an account's mark, and returns when that changes by itself.
+func (s *Closures) markAccount(now Situation, profile lookup.Profile) (due time.Time, err error) {
+	delete(s.pending.marks, profile.ID)
+	t, err := s.Lookup.RecallTerms(profile)
+	if err != nil {
+		return time.Time{}, err
+	}
+	p, isPending := s.describePending(now, profile, t)
+	if !isPending {
+		_, reminder := s.Terms.findNextStep(profile.ID, t, now.Time)
+		return reminder, nil
+	}
+	mark := pendingMark{
+		account:     profile.ID,
+		isSignUp:    t.IsPending(),
+		isClosed:    p.ClosedBy != "",
+		isUnpaid:    p.isUnpaid,
+		isPreserved: t.IsPreserved(),
+	}
+	if p.NextStep == "erasure" {
+		mark.erasure = p.NextStepAt.Unix()
+	}
+	if !p.due.IsZero() {
+		mark.due = p.due.Unix()
+	}
+	s.pending.marks[profile.ID] = mark
+	switch {
+	case mark.erasure != 0 && !now.isAnnounced(t, profile.Suspended):
+		return now.Time.Add(time.Minute), nil // its earliest time moves with the clock
+	case p.NextStepAt.After(now.Time):
+		return p.NextStepAt, nil
+	}
+	return now.Time.Add(pendingRefresh), nil
 }
 
 // SummarizeErasures returns the lines of cluster status about pending erasures, from this node's
 // state. Notes describe the usual course, and warnings need the operator.
-func (s *Closures) SummarizeErasures(ctx context.Context) []condition.Condition {
-	c := &s.summary
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	began := time.Now()
-	if began.After(c.expires) {
-		c.conditions = s.describeErasures(ctx)
-		c.expires = time.Now().Add(min(summaryShare*time.Since(began), time.Minute))
-	}
-	return c.conditions
-}
-
-func (s *Closures) describeErasures(ctx context.Context) (out []condition.Condition) {
-	all, err := s.Lookup.ListTerms()
-	if err != nil { // after damage, the terms of the other accounts are still there
+func (s *Closures) SummarizeErasures(ctx context.Context) (out []condition.Condition) {
+	now, marks, err := s.findPendingAccounts(ctx)
+	if err != nil { // after damage, the marks of the other accounts are still there
 		out = append(out, condition.Unreadable.New("terms", "could not read the terms of all accounts: %v; run: altmail check", err))
 	}
-	pending, pause, err := s.readPending(all)
+	preserved, err := s.readPending(now, slices.DeleteFunc(slices.Clone(marks), func(m pendingMark) bool { return !m.isPreserved }))
 	if err != nil {
 		return append(out, condition.Unreadable.New("erasures",
 			"could not list the pending erasures: %v; try: altmail erasure list", err))
 	}
-	out = append(out, s.Preservations.describePreservations(ctx, pending)...)
-	pending = slices.DeleteFunc(pending, func(p Pending) bool { return p.ClosedBy == "" && !p.isUnpaid })
+	out = append(out, s.Preservations.describePreservations(ctx, preserved)...)
+	marks = slices.DeleteFunc(marks, func(m pendingMark) bool { return !m.isClosed && !m.isUnpaid })
+	return append(out, s.describeErasures(ctx, now, marks)...)
+}
+
+// describeErasures returns the lines about accounts that are closed or unpaid.
+func (s *Closures) describeErasures(ctx context.Context, now Situation, marks []pendingMark) (out []condition.Condition) {
 	var erasures []time.Time
 	var signUps, kept, unpaid, due, stuck int
-	for _, p := range pending {
+	for _, m := range marks {
 		switch {
-		case p.ClosedBy == lookup.ClosedBySignUp:
+		case m.isSignUp:
 			signUps++
-		case p.NextStep == "erasure":
-			erasures = append(erasures, p.NextStepAt)
-		case p.ClosedBy != "":
+		case m.erasure != 0:
+			erasures = append(erasures, time.Unix(m.erasure, 0).UTC())
+		case m.isClosed:
 			kept++
 		default:
 			unpaid++
 		}
-		if p.late > 0 {
+		if m.due == 0 {
+			continue
+		}
+		late := now.Time.Sub(time.Unix(m.due, 0))
+		if late > 0 {
 			due++
 		}
-		if p.late > stuckAfter && p.ClosedBy != "" {
+		if late > stuckAfter && m.isClosed {
 			stuck++
 		}
 	}
@@ -151,7 +222,7 @@ func (s *Closures) describeErasures(ctx context.Context) (out []condition.Condit
 	if unpaid > 0 {
 		out = append(out, accountsUnpaid.New("", "accounts that need a payment: %d; see altmail erasure list", unpaid))
 	}
-	return append(out, s.describeObstacles(ctx, pause, due, stuck, len(pending) > signUps)...)
+	return append(out, s.describeObstacles(ctx, now.Pause, due, stuck, len(marks) > signUps)...)
 }
 
 // describeObstacles returns what holds back automatic steps. due and stuck count the accounts whose

@@ -7,6 +7,10 @@ import (
 	"regexp"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -21,6 +25,9 @@ const (
 	// maxExpiry is the longest time after which messages can expire.
 	maxExpiry = 3650 * 24 * time.Hour
 )
+
+// parallelAccounts is the number of accounts that get a plan's new values at the same time.
+const parallelAccounts = 128
 
 var planName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,39}$`)
 
@@ -57,11 +64,7 @@ func (s *Plans) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, er
 		return nil, nil, err
 	}
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
-	all, err := s.Lookup.ListTerms()
-	counts := map[string]int{}
-	for _, t := range all {
-		counts[t.Plan]++
-	}
+	counts, err := s.Lookup.CountByPlan(ctx)
 	return plans, counts, errors.Join(plansErr, err)
 }
 
@@ -102,19 +105,46 @@ func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan
 	return nil, nil
 }
 
-// applyPlanToAll calls ApplyPlan for all accounts that have the named plan.
+// applyPlanToAll calls ApplyPlan for the accounts that lack the values of the named plan.
 func (s *Plans) applyPlanToAll(ctx context.Context, name string) error {
-	all, err := s.Lookup.ListTerms()
+	plan, err := s.findPlan(name)
 	if err != nil {
 		return err
 	}
-	for id, t := range all {
-		if t.Plan != name {
-			continue
+	ids, err := s.Lookup.FindClass(ctx, func(c lookup.Class) bool { return c.Plan == name && c.Copied != ListCopied(plan) })
+	if err != nil {
+		return err
+	}
+	return s.ApplyPlans(ctx, ids)
+}
+
+// ApplyPlans calls ApplyPlan for many accounts at a time, so that their log entries share round trips and
+// syncs. No failure of one account stops the others. It returns the first.
+func (s *Plans) ApplyPlans(ctx context.Context, ids []mailstore.AccountID) error {
+	var accounts errgroup.Group
+	accounts.SetLimit(parallelAccounts)
+	for _, id := range ids {
+		if ctx.Err() != nil {
+			return errors.Join(accounts.Wait(), ctx.Err())
 		}
-		if err := s.ApplyPlan(ctx, id, t); err != nil {
-			return err
-		}
+		job.ReportProgress(ctx)
+		accounts.Go(func() error {
+			return boundary.Run(boundary.Job, func() error { return s.applyCurrentPlan(ctx, id) })
+		})
+	}
+	return accounts.Wait()
+}
+
+// applyCurrentPlan calls ApplyPlan with an account's stored terms, unless it has no plan any more.
+func (s *Plans) applyCurrentPlan(ctx context.Context, id mailstore.AccountID) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	t, err := s.Directory.readTerms(ctx, id)
+	if err == nil && t.Plan != "" {
+		err = s.ApplyPlan(ctx, id, t)
+	}
+	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		return fmt.Errorf("account %s: %w", id, err)
 	}
 	return nil
 }

@@ -298,8 +298,8 @@ func (s *SignUps) isStillPending(r reservation) (bool, error) {
 }
 
 // DropReservations removes the reservations of accounts that are no longer pending, and with them their
-// networks. terms are those of all accounts at an earlier moment.
-func (s *SignUps) DropReservations(ctx context.Context, terms map[mailstore.AccountID]lookup.Terms) error {
+// networks.
+func (s *SignUps) DropReservations(ctx context.Context) error {
 	all, err := lookup.ReadRecord[[]reservation](s.Lookup, recordSignUps)
 	if err != nil {
 		return err
@@ -308,9 +308,9 @@ func (s *SignUps) DropReservations(ctx context.Context, terms map[mailstore.Acco
 	accounts := job.NewBatch(ctx, "account", 0)
 	for _, r := range all {
 		accounts.Do(r.Account, func(context.Context) (err error) {
-			t, known := terms[r.Account]
-			isPending := t.IsPending()
-			if !known {
+			p, _ := s.Lookup.RecallProfile(r.Account)
+			isPending := p.ClosedBy == lookup.ClosedBySignUp
+			if p.ClosedBy == "" { // it may be newer than the account table
 				isPending, err = s.isStillPending(r)
 			}
 			if err == nil && !isPending {

@@ -42,6 +42,22 @@ func (s *Settings) ReadSituation() (Situation, error) {
 	}, nil
 }
 
+// ReadSweepInputs returns the situation, and a text that changes with all that the automatic steps depend on,
+// except the account and the time; see lookup.Agenda. The text has the versions of records, because a
+// step may have been held back by a value that was in force only between two calls.
+func (s *Settings) ReadSweepInputs() (now Situation, inputs string, err error) {
+	versions, err := s.Lookup.ReadRecordVersions(
+		lookup.RecordErasurePaused, lookup.RecordSettings, lookup.RecordPlans, lookup.RecordPostmaster)
+	if err != nil {
+		return Situation{}, "", err
+	}
+	now, err = s.ReadSituation()
+	if err != nil {
+		return Situation{}, "", err
+	}
+	return now, fmt.Sprintln(versions, now.policy.Schedule, now.policy.UndoClose, now.Incarnation), nil
+}
+
 // confirmSituation returns the current situation for a change of an account. The change takes
 // effect only if the pause and the settings are still the same then. So no step acts on former
 // conditions once PauseErasure or a change of settings has returned.

@@ -69,7 +69,7 @@ type Outlook struct {
 	// Obstacle says what keeps the account from that step, or a closed one from being erased.
 	Obstacle string
 
-	late time.Duration // how long ago the step was due, if the cluster still means to take it
+	due time.Time // when the step is or was due, if the cluster still means to take it
 }
 
 // findOutlook returns the next automatic step of an account, from this node's state.
@@ -96,15 +96,13 @@ func (s *Terms) findOutlook(now Situation, i lookup.AccountInfo, t lookup.Terms)
 			return out
 		}
 	}
-	if !due.IsZero() {
-		out.late = max(now.Time.Sub(due), 0)
-	}
+	out.due = due
 	switch {
 	case now.Pause != "":
 		out.Obstacle = "erasure is paused"
 	case t.Closure.By != "" && !now.isAnnounced(t, i.Suspended):
 		out.Obstacle = "it is not announced yet"
-	case t.Closure.By != "" && out.late > stuckAfter:
+	case t.Closure.By != "" && !due.IsZero() && now.Time.Sub(due) > stuckAfter:
 		out.Obstacle = "the account may have queued mail"
 	}
 	return out

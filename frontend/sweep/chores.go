@@ -11,63 +11,56 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-const (
-	// choreShare is the ratio of the pause after a search for chores to its duration.
-	choreShare = 50
-	// The pause is at least minChorePause, and at most maxChorePause.
-	minChorePause = 2 * time.Second
-	maxChorePause = 10 * time.Minute
-)
-
-// chore is a piece of work for one account. It checks again whether it is due.
-type chore struct {
-	account mailstore.AccountID
-	run     func(context.Context) error
+// WatchQuotas is the leader's step that mails the users whose accounts are nearly full.
+func (s *Sweeper) WatchQuotas(ctx context.Context) (job.Result, error) {
+	return s.runChore(ctx, s.checkQuotas)
 }
 
-// WatchQuotas returns the leader's step that mails the users whose accounts are nearly full.
-func (s *Sweeper) WatchQuotas() job.Step {
-	quotas := &quotaWatch{Sweeper: s}
-	return func(ctx context.Context) (job.Result, error) { return s.findAndRunChores(ctx, quotas.findChores) }
+// ForgetQuotas frees what WatchQuotas keeps between its calls.
+func (s *Sweeper) ForgetQuotas() {
+	s.quotas.Reset()
+	s.outdatedQuotas = nil
 }
 
 // AnnounceDeferrals is the step that mails the users whose mail this node has deferred for their quota.
 func (s *Sweeper) AnnounceDeferrals(ctx context.Context) (job.Result, error) {
-	return s.findAndRunChores(ctx, s.findDeferredAccounts)
+	return s.runChore(ctx, s.visitDeferredAccounts)
 }
 
 // ExpireFolders is the leader's step that expunges old mail from Trash and Junk.
 func (s *Sweeper) ExpireFolders(ctx context.Context) (job.Result, error) {
-	return s.findAndRunChores(ctx, s.findExpiryChores)
+	return s.runChore(ctx, s.expireAccounts)
 }
 
-// findAndRunChores does the chores that find returns, also if it returns an error with them.
-func (s *Sweeper) findAndRunChores(ctx context.Context, find func() ([]chore, error)) (job.Result, error) {
-	// After a restore, nothing happens by itself until the operator has opened the logins (H9).
+// ForgetExpiries frees what ExpireFolders keeps between its calls.
+func (s *Sweeper) ForgetExpiries() { s.expiries.Reset() }
+
+// runChore does one kind of work. After a restore, nothing happens by itself until the operator has
+// opened the logins (H9).
+func (s *Sweeper) runChore(ctx context.Context, chore func(context.Context) error) (job.Result, error) {
 	if errors.Is(s.Lookup.CheckLoginsOpen(), mailstore.ErrLoginsClosed) {
 		return job.Result{Idle: true}, nil
 	}
-	began := time.Now()
-	chores, findErr := find()
-	pause := min(max(minChorePause, choreShare*time.Since(began)), maxChorePause)
-	err := errors.Join(findErr, runChores(ctx, chores))
-	if err != nil {
-		pause = max(pause, sweepRetry)
+	if err := chore(ctx); err != nil {
+		return job.Result{Next: sweepRetry}, err
 	}
-	return job.Result{Next: pause}, err
+	return job.Result{}, nil
 }
 
-// runChores does all chores. An account that has been erased meanwhile is no failure.
-func runChores(ctx context.Context, chores []chore) error {
-	accounts := job.NewBatch(ctx, "account", itemLimit)
-	for _, c := range chores {
-		accounts.Do(c.account, func(ctx context.Context) error {
-			err := c.run(ctx)
-			if errors.Is(err, mailstore.ErrNoAccount) {
-				return nil
-			}
-			return err
-		})
+// ignoreErasure returns nil for the error of an account that has been erased meanwhile.
+func ignoreErasure(err error) error {
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return nil
 	}
-	return accounts.Err()
+	return err
+}
+
+// findEarliest returns the earliest of the times that are not zero, or zero.
+func findEarliest(times ...time.Time) (earliest time.Time) {
+	for _, t := range times {
+		if !t.IsZero() && (earliest.IsZero() || t.Before(earliest)) {
+			earliest = t
+		}
+	}
+	return earliest
 }

@@ -34,7 +34,7 @@ func (s *shop) expectErased(want bool) {
 // such line for "".
 func (s *shop) expectSummary(note, warning string) {
 	s.Helper()
-	all := s.NewRules().Closures.SummarizeErasures(s.ctx) // without a cached summary
+	all := s.Closures.SummarizeErasures(s.ctx)
 	notes := condition.ListTexts(all, condition.Note)
 	warnings := condition.ListTexts(all, condition.Warning, condition.Problem)
 	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {

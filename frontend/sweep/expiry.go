@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"strings"
 	"time"
 
@@ -23,6 +22,8 @@ const (
 	expiryPiece = 1000
 	// expiryPieces is the number of pieces that an account gets before the other accounts have their turn.
 	expiryPieces = 10
+	// expiryRecheck is when to look again after an action, which a short pause may have held back.
+	expiryRecheck = time.Hour
 )
 
 // expiryAction is what expiry does next in a folder.
@@ -71,7 +72,7 @@ func (f expiryFacts) chooseAction() (expiryAction, lookup.Expiry) {
 		next.Known = f.after
 		next.Notices++
 		return expiryAnnounces, next
-	case f.now.Time.Before(provision.FindLatest(f.Oldest, f.Since).Add(f.after)):
+	case f.now.Time.Before(f.findEnd()):
 		return expiryWaits, next
 	case f.Interrupted || f.Incarnation != f.now.Incarnation:
 		// The user could not rescue mail for some time.
@@ -80,6 +81,9 @@ func (f expiryFacts) chooseAction() (expiryAction, lookup.Expiry) {
 	}
 	return expiryExpunges, next
 }
+
+// findEnd returns when the oldest message expires.
+func (f expiryFacts) findEnd() time.Time { return provision.FindLatest(f.Oldest, f.Since).Add(f.after) }
 
 // wasRestored reports whether the cluster was restored or recovered since the user learned the time.
 // That may have undone a later choice of the user.
@@ -91,7 +95,7 @@ func (f expiryFacts) wasRestored() bool {
 
 // readExpiryFacts returns the facts about a folder as this node knows them. It opens no keys.
 func (s *Sweeper) readExpiryFacts(
-	now provision.Situation, id mailstore.AccountID, folder provision.ExpiringFolder, plan lookup.Plan, settings lookup.FolderSettings,
+	now provision.Situation, info lookup.AccountInfo, folder provision.ExpiringFolder, plan lookup.Plan, settings lookup.FolderSettings,
 ) (expiryFacts, error) {
 	f := expiryFacts{Expiry: *folder.FindExpiry(&settings), after: folder.FindInPlan(plan), now: now}
 	if f.After != nil {
@@ -101,79 +105,64 @@ func (s *Sweeper) readExpiryFacts(
 		return f, nil
 	}
 	var err error
-	f.Aging, err = s.Lookup.FindOldest(id, folder.Use)
-	if err != nil || f.Oldest.IsZero() {
-		return f, err
-	}
-	info, err := s.Lookup.AccountByID(id)
-	if err != nil {
-		return f, err
-	}
-	// The cluster's time ignores clock jumps (H21). While it lags, messages get save dates that are
-	// too early.
-	timeLags := now.WaitStart.Sub(now.Time) > outageAfter
-	f.restricted = timeLags || info.Status != lookup.Active || info.Step >= lookup.StepReadOnly
-	return f, nil
+	f.Aging, err = s.Lookup.FindOldest(info.Group, info.ID, folder.Use)
+	f.restricted = isLagging(now) || info.Status != lookup.Active || info.Step >= lookup.StepReadOnly
+	return f, err
 }
 
-// listExpiringPlans returns the plan of each account whose plan lets messages expire. If some terms
-// are damaged, it returns the others with the error.
-func (s *Sweeper) listExpiringPlans() (map[mailstore.AccountID]lookup.Plan, error) {
-	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
-	if err != nil {
-		return nil, err
-	}
-	maps.DeleteFunc(plans, func(_ string, p lookup.Plan) bool { return p.ExpireTrash == 0 && p.ExpireJunk == 0 })
-	byAccount := map[mailstore.AccountID]lookup.Plan{}
-	if len(plans) == 0 {
-		return byAccount, nil
-	}
-	terms, err := s.Lookup.ListTerms()
-	for id, t := range terms {
-		plan, ok := plans[t.Plan]
-		if ok {
-			byAccount[id] = plan
-		}
-	}
-	return byAccount, err
-}
+// isLagging reports whether the cluster's time, which ignores clock jumps (H21), is far behind. Messages
+// then get save dates that are too early.
+func isLagging(now provision.Situation) bool { return now.WaitStart.Sub(now.Time) > outageAfter }
 
-// findExpiryChores returns the work for all folders in which expiry has something to do.
-func (s *Sweeper) findExpiryChores() ([]chore, error) {
+// expireAccounts does the work in all folders in which expiry has something to do.
+func (s *Sweeper) expireAccounts(ctx context.Context) error {
 	now, err := s.Settings.ReadSituation()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	// A damaged record must not stop the work for other accounts.
-	plans, plansErr := s.listExpiringPlans()
-	settings, settingsErr := lookup.ListAccountRecords[lookup.FolderSettings](s.Lookup, lookup.RecordFolders)
-	damage := errors.Join(plansErr, settingsErr)
-	if plans == nil || settings == nil {
-		return nil, damage
+	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
+	if err != nil {
+		return err
 	}
-	for id := range plans {
-		if _, hasRecord := settings[id]; !hasRecord {
-			settings[id] = lookup.FolderSettings{}
+	times := map[string][]time.Duration{}
+	for name, plan := range plans {
+		times[name] = []time.Duration{plan.ExpireTrash, plan.ExpireJunk}
+	}
+	inputs := fmt.Sprintln(times, now.Pause, now.Incarnation, isLagging(now))
+	return s.expiries.VisitAccounts(ctx, now.Time, inputs, func(ctx context.Context, p lookup.Profile) (time.Time, error) {
+		return s.expireAccount(ctx, now, plans, p)
+	})
+}
+
+// expireAccount does what is due in an account's folders. It returns when to look again, or zero.
+func (s *Sweeper) expireAccount(
+	ctx context.Context, now provision.Situation, plans lookup.Plans, p lookup.Profile,
+) (due time.Time, err error) {
+	if p.IsErased() {
+		return time.Time{}, nil
+	}
+	terms, err := s.Lookup.RecallTerms(p) // unlike the profile, this reports damage
+	if err != nil {
+		return time.Time{}, err
+	}
+	settings, err := lookup.PeekAccountRecord[lookup.FolderSettings](s.Lookup, p.ID, lookup.RecordFolders)
+	if err != nil {
+		return time.Time{}, err
+	}
+	var failures []error
+	for _, folder := range provision.ExpiringFolders {
+		facts, err := s.readExpiryFacts(now, p.BuildInfo(), folder, plans[terms.Plan], settings)
+		if err != nil {
+			return time.Time{}, err
+		}
+		if action, _ := facts.chooseAction(); action != expiryWaits {
+			failures = append(failures, ignoreErasure(s.expireFolder(ctx, p.ID, folder)))
+			due = findEarliest(due, now.Time.Add(expiryRecheck))
+		} else if !facts.Oldest.IsZero() && facts.findEnd().After(now.Time) {
+			due = findEarliest(due, facts.findEnd())
 		}
 	}
-	var chores []chore
-	accounts := job.NewBatch(context.Background(), "account", 0) // these reads never wait
-	for id, own := range settings {
-		for _, folder := range provision.ExpiringFolders {
-			accounts.Do(id, func(context.Context) error {
-				facts, err := s.readExpiryFacts(now, id, folder, plans[id], own)
-				if err != nil {
-					return err
-				}
-				action, _ := facts.chooseAction()
-				if action != expiryWaits {
-					chores = append(chores, chore{id, func(ctx context.Context) error { return s.expireFolder(ctx, id, folder) }})
-				}
-				return nil
-			})
-		}
-	}
-	return chores, errors.Join(damage, accounts.Err())
+	return due, errors.Join(failures...)
 }
 
 // expireFolder does what is due in one folder. Any node may call it at any time.
@@ -213,7 +202,11 @@ func (s *Sweeper) advanceExpiry(ctx context.Context, id mailstore.AccountID, fol
 		if err != nil {
 			return err
 		}
-		facts, err = s.readExpiryFacts(now, id, folder, allowed.Plan, *settings)
+		info, err := s.Lookup.AccountByID(id)
+		if err != nil {
+			return err
+		}
+		facts, err = s.readExpiryFacts(now, info, folder, allowed.Plan, *settings)
 		if err != nil {
 			return err
 		}

@@ -14,7 +14,7 @@ import (
 func (s *shop) passAndExpire(d time.Duration, folder string, left uint32) {
 	s.Helper()
 	s.pass(d)
-	s.doChores(s.sweeper.findExpiryChores)
+	s.doChores(s.sweeper.ExpireFolders)
 	if got := s.readFolder(folder).Exists; got != left {
 		s.Fatalf("%s has %d messages, want %d", folder, got, left)
 	}
@@ -104,12 +104,14 @@ func TestPauseStopsExpiry(t *testing.T) {
 	s.chooseExpiry(day)
 	s.storeMail("Trash", 10)
 	s.pass(2 * day)
-	chores, err := s.sweeper.findExpiryChores()
-	if err != nil || len(chores) != 1 {
-		t.Fatalf("%d chores, error %v", len(chores), err)
-	}
+	before, err := s.Settings.ReadSituation()
+	s.Is(err, nil)
+	profile, _ := s.Lookup.RecallProfile(s.Anna)
 	s.Is(s.Closures.PauseErasure(s.ctx), nil)
-	s.Is(runChores(s.ctx, chores), nil)
+	due, err := s.sweeper.expireAccount(s.ctx, before, nil, profile)
+	if err != nil || !due.Equal(before.Time.Add(expiryRecheck)) {
+		t.Fatalf("expiry was not tried: due at %v, error %v", due, err)
+	}
 	s.passAndExpire(10*day, "Trash", 1)
 	s.Is(s.Closures.ResumeErasure(s.ctx), nil)
 	s.passAndExpire(0, "Trash", 0)
@@ -178,7 +180,7 @@ func TestExpiryWaitsAfterOutage(t *testing.T) {
 
 	s.sweeper.heartbeat.Store(nil) // as in a new process
 	s.Store.Advance(4 * day)
-	s.doChores(s.sweeper.findExpiryChores)
+	s.doChores(s.sweeper.ExpireFolders)
 	s.passAndExpire(2*day, "Trash", 1)
 	s.passAndExpire(2*day, "Trash", 0)
 
@@ -237,12 +239,12 @@ func TestExpirySurvivesLaggingTime(t *testing.T) {
 	wall := s.Store.Now().Add(10 * day)
 	s.Settings.WallClock = func() time.Time { return wall }
 	s.storeMail("Trash", 10)
-	s.doChores(s.sweeper.findExpiryChores)
+	s.doChores(s.sweeper.ExpireFolders)
 
 	s.Store.Advance(10 * day) // the operator confirms the time
 	s.Settings.WallClock = nil
 	s.Is(s.Commit.AddDomain(s.ctx, "example.org"), nil)
-	s.doChores(s.sweeper.findExpiryChores)
+	s.doChores(s.sweeper.ExpireFolders)
 	if s.readFolder("Trash").Exists != 1 {
 		t.Fatal("a message expired that was deleted a moment ago")
 	}

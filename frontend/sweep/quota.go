@@ -5,9 +5,7 @@ package sweep
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -16,7 +14,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -162,56 +160,56 @@ func (d *deferrals) takeAccounts() map[mailstore.AccountID]bool {
 	return taken
 }
 
-// findDeferredAccounts returns the work for the accounts that NoteOverQuota has reported.
-func (s *Sweeper) findDeferredAccounts() ([]chore, error) {
-	var chores []chore
+// visitDeferredAccounts mails the users that NoteOverQuota has reported. If that fails, the next call
+// tries again.
+func (s *Sweeper) visitDeferredAccounts(ctx context.Context) error {
+	accounts := job.NewBatch(ctx, "account", itemLimit)
 	for id := range s.deferrals.takeAccounts() {
-		chores = append(chores, chore{id, func(ctx context.Context) error { return s.announceDeferral(ctx, id) }})
-	}
-	return chores, nil
-}
-
-// announceDeferral mails a user whose account is full. If that fails, the next step tries again.
-func (s *Sweeper) announceDeferral(ctx context.Context, id mailstore.AccountID) error {
-	err := boundary.Run(boundary.Job, func() error { return s.announceQuota(ctx, id, true) })
-	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-		s.NoteOverQuota(id)
-	}
-	return err
-}
-
-// quotaWatch finds the accounts that need a notice, whatever has filled them.
-type quotaWatch struct {
-	*Sweeper
-	outdated map[mailstore.AccountID]bool // as the last call found them
-}
-
-// findChores returns the work for the accounts whose notices were out of date in two calls in a row.
-// So a client that deletes by a copy to Trash has the time to expunge.
-func (w *quotaWatch) findChores() ([]chore, error) {
-	quotas, err := w.Lookup.ListQuotas()
-	if err != nil {
-		return nil, err
-	}
-	// A damaged record must not stop the notices of other accounts.
-	given, err := lookup.ListAccountRecords[quotaNotices](w.Lookup, recordQuotaNotices)
-	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-		return nil, err
-	}
-	now, _ := w.Settings.ReadClock()
-	maps.DeleteFunc(quotas, func(id mailstore.AccountID, q lookup.Quota) bool {
-		return !given[id].isOutdated(now, measureUse(q), false)
-	})
-	before := w.outdated
-	w.outdated = map[mailstore.AccountID]bool{}
-	var chores []chore
-	for id := range quotas {
-		w.outdated[id] = true
-		if before[id] {
-			chores = append(chores, chore{id, func(ctx context.Context) error { return w.announceQuota(ctx, id, false) }})
+		isDone := accounts.Do(id, func(ctx context.Context) error { return ignoreErasure(s.announceQuota(ctx, id, true)) })
+		if !isDone {
+			s.NoteOverQuota(id)
 		}
 	}
-	return chores, err
+	return accounts.Err()
+}
+
+// checkQuotas mails the users whose notices were out of date in two calls in a row, whatever has filled
+// their accounts. So a client that deletes by a copy to Trash has the time to expunge.
+func (s *Sweeper) checkQuotas(ctx context.Context) error {
+	now, _ := s.Settings.ReadClock()
+	before := s.outdatedQuotas
+	s.outdatedQuotas = map[mailstore.AccountID]bool{}
+	return s.quotas.VisitAccounts(ctx, now, "", func(ctx context.Context, p lookup.Profile) (time.Time, error) {
+		isOutdated, due, err := s.compareNotices(now, p)
+		if err != nil || !isOutdated {
+			return due, err
+		}
+		s.outdatedQuotas[p.ID] = true
+		if !before[p.ID] {
+			return now, nil
+		}
+		return due, ignoreErasure(s.announceQuota(ctx, p.ID, false))
+	})
+}
+
+// compareNotices reports whether an account's notices are out of date, and when that can change
+// without a change of the account.
+func (s *Sweeper) compareNotices(now time.Time, p lookup.Profile) (isOutdated bool, due time.Time, err error) {
+	if p.IsErased() {
+		return false, time.Time{}, nil
+	}
+	quota, err := s.Lookup.PeekQuota(p)
+	if err != nil {
+		return false, time.Time{}, err
+	}
+	given, err := lookup.PeekAccountRecord[quotaNotices](s.Lookup, p.ID, recordQuotaNotices)
+	if err != nil {
+		return false, time.Time{}, err
+	}
+	if nextDay := given.Since.Add(quotaPeriod); nextDay.After(now) {
+		due = nextDay
+	}
+	return given.isOutdated(now, measureUse(quota), false), due, nil
 }
 
 // needsQuotaNotice reports whether announceQuota has anything to do, as this node knows the account.

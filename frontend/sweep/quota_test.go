@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve/userscript"
@@ -41,19 +42,17 @@ func (s *shop) emptyFolder(name string) {
 	s.Is(s.Commit.Remove(s.ctx, s.Store.Open(s.Anna), box.ID, []mailstore.Range{{First: 1, Last: box.UIDNext}}), nil)
 }
 
-// doChores does the chores that find returns, three times over.
-func (s *shop) doChores(find func() ([]chore, error)) {
+// doChores runs a step three times.
+func (s *shop) doChores(step job.Step) {
 	s.Helper()
 	for range 3 {
-		chores, err := find()
-		s.Is(err, nil)
-		s.Is(runChores(s.ctx, chores), nil)
+		s.Is(dropValue(step(s.ctx)), nil)
 	}
 }
 
 func (s *shop) watchQuotas() {
 	s.Helper()
-	s.doChores((&quotaWatch{Sweeper: s.sweeper}).findChores)
+	s.doChores(s.sweeper.WatchQuotas)
 }
 
 // redirectMail gives Anna a script that redirects all mail.
@@ -175,7 +174,7 @@ func TestQuotaNoticeWhenFullLongAfterDeferral(t *testing.T) {
 	s.storeMail("Archive", 910_000)
 	for range 3 {
 		s.sweeper.NoteOverQuota(s.Anna)
-		s.doChores(s.sweeper.findDeferredAccounts)
+		s.doChores(s.sweeper.AnnounceDeferrals)
 		s.pass(2 * day)
 	}
 	s.expectNotices(1)
@@ -201,7 +200,7 @@ func TestQuotaNoticeAfterDeferral(t *testing.T) {
 		s.storeMail("Archive", size)
 		for range 3 {
 			s.sweeper.NoteOverQuota(s.Anna)
-			s.doChores(s.sweeper.findDeferredAccounts)
+			s.doChores(s.sweeper.AnnounceDeferrals)
 			s.watchQuotas()
 		}
 		s.expectNotices(uint32(notices + 1))
@@ -243,12 +242,10 @@ func TestQuotaNoticesAreBounded(t *testing.T) {
 
 func TestQuotaNoticeIgnoresShortPeak(t *testing.T) {
 	s := newQuotaShop(t)
-	watch := &quotaWatch{Sweeper: s.sweeper}
 	s.storeMail("Trash", 1_000_000)
-	chores, err := watch.findChores()
-	s.Is(errors.Join(err, runChores(s.ctx, chores)), nil)
+	s.Is(dropValue(s.sweeper.WatchQuotas(s.ctx)), nil)
 	s.emptyFolder("Trash")
-	s.doChores(watch.findChores)
+	s.watchQuotas()
 	s.expectNotices(0)
 }
 

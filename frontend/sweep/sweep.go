@@ -29,11 +29,12 @@ const (
 	sweepTick  = time.Second
 	sweepEvery = time.Hour        // without a change or a due time
 	sweepRetry = 15 * time.Second // after a failure
-	// sweepShare is the ratio of the pause after a sweep to its duration.
+	// sweepShare is the ratio of the pause after a sweep to its duration. Each sweep tries all of
+	// Stripe's waiting events, which can be thousands.
 	sweepShare = 10
 )
 
-// Sweeper does the automatic work on accounts. It is safe for concurrent use.
+// Sweeper does the automatic work on accounts. Its steps may run beside each other, but not beside themselves.
 type Sweeper struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
@@ -53,6 +54,10 @@ type Sweeper struct {
 	changed   atomic.Bool // whether the directory has changed since the last sweep
 	heartbeat atomic.Pointer[knownHeartbeat]
 	deferrals deferrals
+
+	// Each agenda belongs to one job: Step, WatchQuotas or ExpireFolders.
+	accounts, quotas, expiries lookup.Agenda
+	outdatedQuotas             map[mailstore.AccountID]bool // as the last WatchQuotas found them
 
 	// Only Step and ForgetSchedule use these two.
 	nextSweep  time.Time
@@ -75,6 +80,9 @@ func New(rules *provision.Rules, payments *billing.Service) *Sweeper {
 		SignUps:       rules.SignUps,
 		Preservations: rules.Preservations,
 		Closures:      rules.Closures,
+		accounts:      lookup.Agenda{Lookup: rules.Lookup, Limit: itemLimit},
+		quotas:        lookup.Agenda{Lookup: rules.Lookup, Limit: itemLimit, FollowsMail: true},
+		expiries:      lookup.Agenda{Lookup: rules.Lookup, Limit: itemLimit, FollowsMail: true},
 	}
 }
 
@@ -92,15 +100,18 @@ func (s *Sweeper) Step(ctx context.Context) (job.Result, error) {
 		return job.Result{Idle: true}, nil
 	}
 	began := time.Now()
-	s.ForgetSchedule() // a sweep that panics is repeated
+	s.nextSweep = time.Time{} // a sweep that panics is repeated
 	due, err := s.Sweep(ctx)
 	s.nextSweep = due
 	s.lastPolicy = policy
 	return job.Result{Next: min(max(sweepTick, sweepShare*time.Since(began)), time.Minute)}, err
 }
 
-// ForgetSchedule makes the next Step sweep.
-func (s *Sweeper) ForgetSchedule() { s.nextSweep = time.Time{} }
+// ForgetSchedule makes the next Step sweep all accounts.
+func (s *Sweeper) ForgetSchedule() {
+	s.nextSweep = time.Time{}
+	s.accounts.Reset()
+}
 
 // Sweep does the work that is due for all accounts: changed plans, steps of non-payment, erasures,
 // the mails that announce both, and interrupted broadcasts. It returns when to call it again. Any
@@ -123,7 +134,7 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	if err != nil {
 		return retry, err
 	}
-	now, err := s.Settings.ReadSituation()
+	now, inputs, err := s.Settings.ReadSweepInputs()
 	if err != nil {
 		return retry, err
 	}
@@ -131,21 +142,19 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	paymentsErr := s.Billing.SweepItems(ctx)
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	broadcasts, broadcastsErr := lookup.ReadRecord[[]provision.BroadcastProgress](s.Lookup, provision.RecordBroadcasts)
-	all, termsErr := s.Lookup.ListTerms()
 	w := &sweep{Sweeper: s, now: now, plans: plans, due: now.Time.Add(sweepEvery)}
-	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr, termsErr))
-	w.recordResult(time.Time{}, s.SignUps.DropReservations(ctx, all))
-	accounts := job.NewBatch(ctx, "account", itemLimit)
-	for id, t := range all {
-		accounts.Do(id, func(ctx context.Context) error { return w.sweepAccount(ctx, id, t) })
-	}
-	w.recordResult(time.Time{}, accounts.Err())
+	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr))
+	inputs += fmt.Sprint(plansErr != nil)
+	w.recordResult(time.Time{}, s.accounts.VisitAccounts(ctx, now.Time, inputs, w.sweepAccount))
+	w.recordResult(s.accounts.FindDue(), nil)
+	w.recordResult(time.Time{}, s.SignUps.DropReservations(ctx))
 	if ctx.Err() != nil {
 		return retry, w.err
 	}
 	if len(w.unannounced) > 0 {
 		w.recordResult(now.Time, s.Closures.AnnounceClosures(ctx, now, w.unannounced))
 	}
+	w.recordResult(time.Time{}, s.Plans.ApplyPlans(ctx, w.outdated))
 	w.continueBroadcasts(ctx, broadcasts)
 	if w.err != nil {
 		return w.due, w.err
@@ -159,6 +168,7 @@ type sweep struct {
 	*Sweeper
 	now         provision.Situation
 	plans       lookup.Plans
+	outdated    []mailstore.AccountID // they lack the values of their plan
 	unannounced []provision.ClosedAccount
 	due         time.Time // of the next sweep
 	err         error     // of all parts
@@ -166,36 +176,31 @@ type sweep struct {
 
 // recordResult notes the outcome of one part of the sweep. at is when to look at it again, or zero.
 func (w *sweep) recordResult(at time.Time, err error) {
-	w.err = errors.Join(w.err, w.scheduleNext(at, err))
-}
-
-// scheduleNext notes when to look at a piece of work again: at, unless that is zero, or soon after
-// an error. It returns err.
-func (w *sweep) scheduleNext(at time.Time, err error) error {
 	if err != nil {
 		at = w.now.Time.Add(sweepRetry)
 	}
-	if !at.IsZero() && at.Before(w.due) {
-		w.due = at
-	}
-	return err
+	w.due = findEarliest(w.due, at)
+	w.err = errors.Join(w.err, err)
 }
 
-// sweepAccount does what the terms t show to be due, each after reading them again.
-func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
+// sweepAccount does what an account's profile shows to be due, each after reading the stored terms
+// again. It returns when to look again, or zero.
+func (w *sweep) sweepAccount(ctx context.Context, p lookup.Profile) (due time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	t, err := w.Lookup.RecallTerms(p)
+	if err != nil {
+		return time.Time{}, err
+	}
 	plan, ok := w.plans[t.Plan]
 	if ok && t.Copied != provision.ListCopied(plan) {
-		err := w.Plans.ApplyPlan(ctx, id, t)
-		if err != nil {
-			return err
-		}
+		w.outdated = append(w.outdated, p.ID)
+		w.accounts.Add(p.ID) // in case that fails
 	}
-	preservationErr := w.scheduleNext(w.Preservations.SweepPreservation(ctx, w.now, id, t))
-	undeleteErr := w.scheduleNext(w.Terms.EndFormerUndelete(ctx, w.now, id, t.FormerUndelete))
-	stepErr := w.scheduleNext(w.takeNextStep(ctx, id, t))
-	return errors.Join(preservationErr, undeleteErr, stepErr)
+	preservationDue, preservationErr := w.Preservations.SweepPreservation(ctx, w.now, p.ID, t)
+	undeleteDue, undeleteErr := w.Terms.EndFormerUndelete(ctx, w.now, p.ID, t.FormerUndelete)
+	stepDue, stepErr := w.takeNextStep(ctx, p.ID, t)
+	return findEarliest(preservationDue, undeleteDue, stepDue), errors.Join(preservationErr, undeleteErr, stepErr)
 }
 
 // takeNextStep advances an account that is unpaid or closed. It returns when to look again, or zero.
@@ -218,6 +223,7 @@ func (w *sweep) takeNextStep(ctx context.Context, id mailstore.AccountID, t look
 		return w.now.Time, w.SignUps.ExtendPending(ctx, w.now, id)
 	}
 	w.unannounced = append(w.unannounced, closed)
+	w.accounts.Add(id) // in case that fails
 	return time.Time{}, nil
 }
 

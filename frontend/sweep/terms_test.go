@@ -53,6 +53,11 @@ func (s *shop) pass(d time.Duration) {
 	for range 4 {
 		s.Is(dropValue(s.sweeper.Sweep(s.ctx)), nil)
 	}
+	kept := s.Closures.SummarizeErasures(s.ctx)
+	fresh := s.NewRules().Closures.SummarizeErasures(s.ctx)
+	if !reflect.DeepEqual(kept, fresh) {
+		s.Errorf("the status says %v, but a node that starts now says %v", kept, fresh)
+	}
 }
 
 // A date far in the past gives each step its whole time.
@@ -210,13 +215,15 @@ func TestPlanReachesItsAccounts(t *testing.T) {
 	}
 	setQuota(1000)
 	s.SetTerms(anna, provision.TermsChange{Plan: "basic"})
-	s.SetTerms(bo, provision.TermsChange{Plan: "basic"})
-	s.Is(s.Commit.SetQuota(s.ctx, s.Bo, 77, 0), nil)
 	s.FailOnce(2)
 	setQuota(2000)
 	check(s.Anna, 1000)
 	s.pass(0)
 	check(s.Anna, 2000)
+	s.SetTerms(bo, provision.TermsChange{Plan: "basic"})
+	s.Is(s.Commit.SetQuota(s.ctx, s.Bo, 77, 0), nil)
+	setQuota(3000)
+	check(s.Anna, 3000)
 	check(s.Bo, 77)
 	if d, err := s.Store.Open(s.Anna).FindUndeleteTime(); err != nil || d != day {
 		t.Errorf("undelete time %v, %v", d, err)

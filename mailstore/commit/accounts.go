@@ -149,7 +149,7 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	if err != nil {
 		return 0, err
 	}
-	group, err := w.findEmptiestGroup()
+	group, err := w.findEmptiestGroup(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -170,7 +170,6 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	if _, err := w.proposeToDirectory(ctx, cmd); err != nil {
 		return 0, err
 	}
-	w.countAccount(group)
 	if err := w.finishPendingChange(ctx, id); err != nil {
 		w.Wake()
 		return id, fmt.Errorf("the account is created but not ready yet (it will be finished automatically): %w", err)
@@ -260,40 +259,17 @@ func (w *Writer) sealCredential(k rowseal.Keys, text string) *commandpb.Credenti
 	}
 }
 
-// findEmptiestGroup returns the mail group with the fewest accounts. The counts are refreshed
-// once a minute, which is enough to fill groups evenly.
-func (w *Writer) findEmptiestGroup() (cluster.GroupID, error) {
+// findEmptiestGroup returns the mail group with the fewest accounts.
+func (w *Writer) findEmptiestGroup(ctx context.Context) (cluster.GroupID, error) {
 	groups := w.cfg.Groups.Mail()
 	if len(groups) == 0 {
 		return 0, fmt.Errorf("%w: no mail group", cluster.ErrUnavailable)
 	}
-	w.countMu.Lock()
-	defer w.countMu.Unlock()
-	if now := w.cfg.Now(); w.counts == nil || now.Sub(w.countedAt) > countFor {
-		counts := map[cluster.GroupID]int{}
-		r := w.cfg.Directory.Read()
-		err := r.Accounts(func(row *directory.AccountRow) error {
-			counts[row.Group]++
-			return nil
-		})
-		if err = errors.Join(err, r.Close()); err != nil {
-			return 0, err
-		}
-		w.counts, w.countedAt = counts, now
+	counts, err := w.cfg.Lookup.CountByGroup(ctx)
+	if err != nil {
+		return 0, err
 	}
-	best := groups[0]
-	for _, g := range groups {
-		if w.counts[g] < w.counts[best] {
-			best = g
-		}
-	}
-	return best, nil
-}
-
-func (w *Writer) countAccount(g cluster.GroupID) {
-	w.countMu.Lock()
-	defer w.countMu.Unlock()
-	w.counts[g]++
+	return slices.MinFunc(groups, func(a, b cluster.GroupID) int { return cmp.Compare(counts[a], counts[b]) }), nil
 }
 
 // SetPassword replaces every credential of an account by one password. It returns

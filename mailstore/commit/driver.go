@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
 )
 
@@ -27,10 +28,8 @@ type Driver struct {
 	writer *Writer
 
 	// Only ScanAccounts uses these fields.
-	unfinished bool      // the last scan did not succeed
-	audited    time.Time // when every account was compared last
-	scanned    time.Time // when the accounts were looked through last
-	seen       uint64    // index of the directory that had nothing left to do
+	agenda  lookup.Agenda
+	scanned time.Time // when the last scan began; zero if it did not succeed
 
 	// Only AdvanceGroups uses these fields.
 	clocks         map[cluster.GroupID]groupClock // see isUndeleteDue
@@ -43,11 +42,9 @@ const (
 	maxHandoffs = 200
 	// maxParallelHandoffs limits the handoffs that are delivered at the same time.
 	maxParallelHandoffs = 8
-	// scanEvery is the interval between scans of the accounts for pending changes,
-	// unless the driver is woken.
+	// scanEvery is the interval between scans of the changed accounts, unless the driver is woken.
+	// Most changes are finished by their callers meanwhile.
 	scanEvery = 15 * time.Second
-	// auditEvery is the time between two comparisons of every account with its mail group.
-	auditEvery = 10 * time.Minute
 	// purgePause is the time between two Purge commands, so that a big purge leaves the group to its users.
 	purgePause = 20 * time.Millisecond
 	// accountLimit and groupLimit bound the time that the work for one account or group may take
@@ -57,7 +54,9 @@ const (
 )
 
 // NewDriver returns a driver for the Writer.
-func (w *Writer) NewDriver() *Driver { return &Driver{writer: w} }
+func (w *Writer) NewDriver() *Driver {
+	return &Driver{writer: w, agenda: lookup.Agenda{Lookup: w.cfg.Lookup, FollowsMail: true, Limit: accountLimit}}
+}
 
 // Wake notifies the node's driver of possible work.
 func (w *Writer) Wake() {
@@ -122,32 +121,26 @@ func (r *Driver) AdvanceGroups(ctx context.Context) (job.Result, error) {
 }
 
 // ScanAccounts is the step of the directory's leader that finishes interrupted changes of accounts.
-// A new leader compares every account with its mail group, and does so again every auditEvery.
+// It compares each account with its mail group after a change of either. A new leader compares all.
 func (r *Driver) ScanAccounts(ctx context.Context) (job.Result, error) {
 	now := r.writer.cfg.Now()
-	index := r.writer.cfg.Directory.LastChange()
 	woken := r.writer.scanWanted.Swap(false)
-	auditDue := now.Sub(r.audited) >= auditEvery
-	scanDue := index != r.seen && now.Sub(r.scanned) >= scanEvery
-	if !auditDue && !scanDue && !woken && !r.unfinished {
+	if !woken && now.Sub(r.scanned).Abs() < scanEvery {
 		return job.Result{Idle: true}, nil
 	}
-
-	r.scanned = now
-	r.unfinished = true
-	if err := r.finishPendingChanges(ctx, auditDue); err != nil {
+	r.scanned = time.Time{}
+	if err := r.finishPendingChanges(ctx, now); err != nil {
 		return job.Result{}, err
 	}
-	r.unfinished = false
-	r.seen = index
-	if auditDue {
-		r.audited = now
-	}
+	r.scanned = now
 	return job.Result{}, nil
 }
 
 // ForgetScans is called when this node no longer leads the directory.
-func (r *Driver) ForgetScans() { r.audited = time.Time{} }
+func (r *Driver) ForgetScans() {
+	r.agenda.Reset()
+	r.scanned = time.Time{}
+}
 
 func (r *Driver) isLeader(id cluster.GroupID) bool {
 	g, ok := r.writer.cfg.Groups.Group(id)

@@ -3,10 +3,8 @@ package commit
 import (
 	"context"
 	"errors"
-	"fmt"
+	"time"
 
-	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
@@ -148,104 +146,80 @@ func (w *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) e
 	return w.changeStatus(ctx, row.ID, commandpb.AccountStatus_CLOSED, commandpb.AccountStatus_CLOSING)
 }
 
-// finishPendingChanges brings interrupted account commands to an end. With all, it compares
-// every account with its mail group.
-func (r *Driver) finishPendingChanges(ctx context.Context, all bool) error {
-	work, err := r.findAccountWork(ctx, all)
+// finishPendingChanges brings interrupted account commands to an end.
+func (r *Driver) finishPendingChanges(ctx context.Context, now time.Time) error {
+	// The plans are no input of the agenda, because a plan's new values change each of its accounts.
+	plans, err := lookup.ReadRecord[lookup.Plans](r.writer.cfg.Lookup, lookup.RecordPlans)
+	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+		return err
+	}
+	return r.agenda.VisitAccounts(ctx, now, "", func(ctx context.Context, p lookup.Profile) (time.Time, error) {
+		if p.Status == lookup.Closed {
+			return time.Time{}, nil
+		}
+		m, ok := r.writer.cfg.Mail(p.Group)
+		if !ok { // this node is about to open the group
+			return now.Add(scanEvery), nil
+		}
+		return time.Time{}, r.finishAccount(ctx, m, p, plans)
+	})
+}
+
+// finishAccount compares an account with its copy in the mail group m, and repairs what differs.
+func (r *Driver) finishAccount(ctx context.Context, m *state.Mail, p lookup.Profile, plans lookup.Plans) error {
+	w := r.writer
+	row, _, err := w.readAccountRow(p.ID) // the profile of a pending sign-up does not show Opening
 	if err != nil {
 		return err
 	}
-	accounts := job.NewBatch(ctx, "account", accountLimit)
-	for _, id := range work.unfinished {
-		isFinished := accounts.Do(id, func(ctx context.Context) error { return r.writer.finishPendingChange(ctx, id) })
-		if isFinished {
-			r.writer.stats.finishedChanges.Add(1)
-		}
-	}
-	for _, id := range work.open {
-		accounts.Do(id, func(ctx context.Context) error { return r.writer.alignUndeleteTime(ctx, id) })
-	}
-	for _, id := range work.sharing {
-		accounts.Do(id, func(ctx context.Context) error { return r.pruneShares(ctx, id) })
-	}
-	return accounts.Err()
-}
-
-// accountWork lists the accounts that the driver must look at.
-type accountWork struct {
-	unfinished []mailstore.AccountID // their mail group is behind the directory
-	open       []mailstore.AccountID // their undelete time is to be compared
-	sharing    []mailstore.AccountID // their records of shares may be obsolete
-}
-
-// findAccountWork finds the accounts that are being opened or closed. With all, it also compares
-// every other account with its mail group.
-func (r *Driver) findAccountWork(ctx context.Context, all bool) (work accountWork, err error) {
-	rd := r.writer.cfg.Directory.Read()
-	defer func() { err = errors.Join(err, rd.Close()) }()
-	var owners map[mailstore.AccountID]bool
-	if all {
-		owners, err = rd.Owners()
-		if err != nil {
-			return accountWork{}, fmt.Errorf("list the accounts that share mailboxes: %w", err)
-		}
-	}
-
-	copiesByGroup := map[cluster.GroupID]map[mailstore.AccountID]copied{}
-	err = rd.Accounts(func(row *directory.AccountRow) (err error) {
-		status := lookup.Status(row.Status)
-		if status == lookup.Opening || status == lookup.Closing {
-			work.unfinished = append(work.unfinished, row.ID)
-		}
-		inUse := status == lookup.Active || status == lookup.Suspended
-		if !all || !inUse {
-			return ctx.Err()
-		}
-		copies, ok := copiesByGroup[row.Group]
-		if !ok {
-			copies, err = r.readAccountCopies(row.Group)
-			if err != nil {
-				return fmt.Errorf("read the accounts of group %v: %w", row.Group, err)
-			}
-			copiesByGroup[row.Group] = copies
-		}
-		work.compareAccount(row, copies)
-		if owners[row.ID] {
-			work.sharing = append(work.sharing, row.ID)
-		}
-		return ctx.Err()
-	})
-	return work, err
-}
-
-// compareAccount adds the work that follows from comparing an account's row with the copies in its
-// mail group. These are nil if this node does not have the group.
-func (work *accountWork) compareAccount(row *directory.AccountRow, copies map[mailstore.AccountID]copied) {
-	have, known := copies[row.ID]
-	if copies == nil || have.closed {
-		return
+	status := lookup.Status(row.Status)
+	have, err := readAccountCopy(m, p.ID)
+	if err != nil {
+		return err
 	}
 	want := copied{
+		exists:        true,
 		quotaBytes:    row.QuotaBytes,
 		quotaMessages: row.QuotaMessages,
-		frozen:        lookup.Status(row.Status) == lookup.Suspended,
+		frozen:        status == lookup.Suspended,
 		preserved:     row.Preserved,
 	}
-	if !known || have != want {
-		work.unfinished = append(work.unfinished, row.ID)
+	if status == lookup.Opening || status == lookup.Closing || (have != want && !have.closed) {
+		if err := w.finishPendingChange(ctx, p.ID); err != nil {
+			return err
+		}
+		w.stats.finishedChanges.Add(1)
 	}
-	if known {
-		work.open = append(work.open, row.ID)
+	if status >= lookup.Closing || have.closed {
+		return nil
 	}
+	return errors.Join(r.checkUndeleteTime(ctx, p, plans), r.pruneShares(ctx, p.ID))
+}
+
+// checkUndeleteTime is alignUndeleteTime, but opens no keys for a usual account whose time is right.
+func (r *Driver) checkUndeleteTime(ctx context.Context, p lookup.Profile, plans lookup.Plans) error {
+	have, err := r.writer.cfg.Lookup.PeekUndelete(p)
+	if err != nil {
+		return err
+	}
+	terms, err := r.writer.cfg.Lookup.RecallTerms(p)
+	if errors.Is(err, mailstore.ErrDamaged) { // the sweep reports that
+		r.agenda.Add(p.ID)
+		return nil
+	}
+	if err != nil || terms.FindAllowance(plans).Undelete == have.Keep {
+		return err
+	}
+	return r.writer.alignUndeleteTime(ctx, p.ID)
 }
 
 // pruneShares removes an account's obsolete share records.
 func (r *Driver) pruneShares(ctx context.Context, id mailstore.AccountID) error {
-	a, err := r.writer.cfg.Lookup.Open(ctx, id)
-	if err != nil {
+	whom, err := r.writer.cfg.Lookup.SharesOf(id)
+	if err != nil || len(whom) == 0 {
 		return err
 	}
-	whom, err := r.writer.cfg.Lookup.SharesOf(id)
+	a, err := r.writer.cfg.Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -266,26 +240,21 @@ func (r *Driver) pruneShares(ctx context.Context, id mailstore.AccountID) error 
 
 // copied holds the values that a mail group copies from an account in the directory.
 type copied struct {
-	quotaBytes, quotaMessages uint64
-	frozen, closed, preserved bool
+	quotaBytes, quotaMessages         uint64
+	exists, frozen, closed, preserved bool
 }
 
-// readAccountCopies reads all accounts of a mail group in one scan, which is much faster than a
-// lookup for each. It returns nil if this node does not have the group.
-func (r *Driver) readAccountCopies(g cluster.GroupID) (map[mailstore.AccountID]copied, error) {
-	m, ok := r.writer.cfg.Mail(g)
-	if !ok {
-		return nil, nil
-	}
+// readAccountCopy returns what a mail group has copied from an account.
+func readAccountCopy(m *state.Mail, id mailstore.AccountID) (_ copied, err error) {
 	rd := m.Read()
-	out := map[mailstore.AccountID]copied{}
-	preservations, err := rd.Preservations()
+	defer func() { err = errors.Join(err, rd.Close()) }()
+	row, exists, err := rd.Account(id)
 	if err != nil {
-		return nil, errors.Join(err, rd.Close())
+		return copied{}, err
 	}
-	err = rd.Accounts(func(a *state.AccountRow) error {
-		out[a.ID] = copied{a.QuotaBytes, a.QuotaMessages, a.Frozen, a.Closed, preservations[a.ID].Active}
-		return nil
-	})
-	return out, errors.Join(err, rd.Close())
+	preservation, err := rd.Preservation(id)
+	if err != nil {
+		return copied{}, err
+	}
+	return copied{row.QuotaBytes, row.QuotaMessages, exists, row.Frozen, row.Closed, preservation.Active}, nil
 }

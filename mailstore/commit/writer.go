@@ -103,10 +103,6 @@ type Writer struct {
 	touching bool
 	closed   bool                              // under touchMu
 	tidied   map[mailstore.AccountID]time.Time // under touchMu
-
-	countMu   sync.Mutex
-	counts    map[cluster.GroupID]int // accounts of each group
-	countedAt time.Time
 }
 
 // New returns a Writer, which the caller must close.
@@ -161,9 +157,6 @@ func (w *Writer) stateTime(g cluster.GroupID) uint64 {
 	}
 	return m.Time()
 }
-
-// countFor is how long the number of accounts per group is cached.
-const countFor = time.Minute
 
 type stats struct {
 	proposals, failures, proposeNanos atomic.Uint64

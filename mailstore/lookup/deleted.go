@@ -29,8 +29,7 @@ func (a *Account) ReadUndelete() (Undelete, error) {
 }
 
 // CompareUndeleteTime returns the undelete time that an account should have by the directory,
-// in whole seconds, and the one in its mail group, both from this node's state. It bypasses
-// the cache of open accounts, so it suits a scan of all.
+// in whole seconds, and the one in its mail group, both from this node's state.
 func (r *Reader) CompareUndeleteTime(id mailstore.AccountID) (want, have time.Duration, err error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
@@ -60,7 +59,7 @@ func (r *Reader) CompareUndeleteTime(id mailstore.AccountID) (want, have time.Du
 	if len(terms.Value) == 0 {
 		return 0, have, nil
 	}
-	a, err := r.unwrapKeys(snap, &row)
+	a, err := r.openAccount(snap, &row)
 	if err != nil {
 		return 0, 0, err
 	}

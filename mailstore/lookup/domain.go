@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/net/publicsuffix"
 
@@ -13,6 +14,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // CatchAll is the local part of the address that receives a domain's mail for
@@ -102,30 +104,6 @@ func (r *Reader) Postmaster() (Target, error) {
 	return Target{Account: i.ID, Group: i.Group, Status: i.Status, Step: i.Step, Address: i.Addresses[0]}, nil
 }
 
-// Domains returns the number of addresses in each domain, as this node knows it. It
-// reads every account.
-func (r *Reader) Domains() (map[string]int, error) {
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	names, err := r.readDomainNames(snap)
-	if err != nil {
-		return nil, err
-	}
-	counts := make(map[string]int, len(names))
-	for _, name := range names {
-		counts[name] = 0
-	}
-	err = snap.Accounts(func(row *directory.AccountRow) error {
-		i, err := r.readAccountInfo(snap, row)
-		for _, address := range i.Addresses {
-			_, domain, _ := SplitAddress(address)
-			counts[domain]++
-		}
-		return err
-	})
-	return counts, err
-}
-
 // FindOrganization returns the registered domain that a result of CleanDomain belongs to,
 // by the public suffix list. A public suffix is its own organisation.
 func FindOrganization(domain string) string {
@@ -138,22 +116,48 @@ func FindOrganization(domain string) string {
 // HasOrganization reports whether a result of FindOrganization is that of a local domain,
 // as this node knows it.
 func (r *Reader) HasOrganization(org string) (bool, error) {
-	at := r.currentState()
-	if all, ok := r.orgs.get(mailstore.Hash{}, at); ok {
-		return all[org], nil
+	_, organizations, err := r.recallDomains()
+	return organizations[org], err
+}
+
+// ListDomainNames returns the names of all domains as this node knows them, sorted.
+func (r *Reader) ListDomainNames() ([]string, error) {
+	names, _, err := r.recallDomains()
+	return slices.Clone(names), err
+}
+
+// domainList keeps the names of all domains until a domain is added or removed.
+type domainList struct {
+	mu            sync.Mutex
+	watcher       *machine.Watcher
+	names         []string
+	organizations map[string]bool // nil if the names must be read
+}
+
+// recallDomains returns the sorted names of all domains, and their organisations. The caller must
+// not modify them.
+func (r *Reader) recallDomains() (names []string, organizations map[string]bool, err error) {
+	d := &r.domains
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.watcher == nil {
+		d.watcher = r.cfg.Directory.Watch(directory.DomainTables...)
 	}
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	names, err := r.readDomainNames(snap)
+	changed, all := d.watcher.Take()
+	if len(changed) == 0 && !all && d.organizations != nil {
+		return d.names, d.organizations, nil
+	}
+	d.organizations = nil
+	d.names, err = r.readDomainNames()
 	if err != nil {
-		return false, err
+		return nil, nil, err
 	}
-	all := make(map[string]bool, len(names))
-	for _, name := range names {
-		all[FindOrganization(name)] = true
+	organizations = make(map[string]bool, len(d.names))
+	for _, name := range d.names {
+		organizations[FindOrganization(name)] = true
 	}
-	r.orgs.put(mailstore.Hash{}, at, all)
-	return all[org], nil
+	d.organizations = organizations
+	return d.names, organizations, nil
 }
 
 // NameKeysRecord returns the name of the record with the DKIM keys of a domain, which is a result
@@ -177,7 +181,9 @@ func (r *Reader) DomainKeys(domain string) ([]byte, error) {
 }
 
 // readDomainNames returns the names of all domains, sorted.
-func (r *Reader) readDomainNames(snap *directory.Reader) ([]string, error) {
+func (r *Reader) readDomainNames() ([]string, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
 	rows, err := snap.Domains()
 	if err != nil {
 		return nil, err

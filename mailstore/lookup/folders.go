@@ -43,17 +43,29 @@ func (a *Account) ReadFolderSettings() (FolderSettings, error) {
 	return settings, err
 }
 
-// ListQuotas returns the quota and use of each account in this node's mail groups, except of erased
-// ones. It opens no keys.
-func (r *Reader) ListQuotas() (map[mailstore.AccountID]Quota, error) {
-	all := map[mailstore.AccountID]Quota{}
-	for _, g := range r.cfg.Groups.Mail() {
-		err := r.scanAccountRows(g, func(row *state.AccountRow) { all[row.ID] = describeQuota(row) })
-		if err != nil {
-			return nil, err
-		}
+// PeekQuota returns an account's quota and use in this node's state, or zeros if its mail group lacks it.
+// It opens no keys.
+func (r *Reader) PeekQuota(p Profile) (Quota, error) {
+	m, err := r.mailState(p.Group)
+	if err != nil {
+		return Quota{}, err
 	}
-	return all, nil
+	snap := m.Read()
+	defer r.close(snap)
+	row, _, err := snap.Account(p.ID)
+	return describeQuota(&row), err
+}
+
+// PeekUndelete is Account.ReadUndelete, but opens no keys.
+func (r *Reader) PeekUndelete(p Profile) (Undelete, error) {
+	m, err := r.mailState(p.Group)
+	if err != nil {
+		return Undelete{}, err
+	}
+	snap := m.Read()
+	defer r.close(snap)
+	row, err := snap.Undelete(p.ID)
+	return Undelete{time.Duration(row.Seconds) * time.Second, row.Messages, row.Bytes}, err
 }
 
 // scanAccountRows calls fn for the accounts of a mail group, except for erased ones.
@@ -85,14 +97,8 @@ var allUIDs = mailstore.UIDSet{{First: 1, Last: math.MaxUint32}}
 
 // FindOldest returns the oldest message of an account's mailboxes that have exactly the given special
 // use, in this node's state. It opens no keys.
-func (r *Reader) FindOldest(id mailstore.AccountID, use mailstore.SpecialUse) (Aging, error) {
-	directory := r.cfg.Directory.Read()
-	defer r.close(directory)
-	account, found, err := directory.Account(id)
-	if err != nil || !found {
-		return Aging{}, err
-	}
-	m, err := r.mailState(account.Group)
+func (r *Reader) FindOldest(g cluster.GroupID, id mailstore.AccountID, use mailstore.SpecialUse) (Aging, error) {
+	m, err := r.mailState(g)
 	if err != nil {
 		return Aging{}, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -86,50 +87,39 @@ var errEnough = errors.New("enough")
 
 // HasAccounts reports whether the cluster has ever had an account, as this node knows it.
 func (r *Reader) HasAccounts() (bool, error) {
+	ids, err := r.ListAccountIDs(0, 1)
+	return len(ids) > 0, err
+}
+
+// ListAccountIDs returns the ids of the accounts that Accounts would return.
+func (r *Reader) ListAccountIDs(after mailstore.AccountID, limit int) ([]mailstore.AccountID, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	err := snap.Accounts(func(*directory.AccountRow) error { return errEnough })
-	if errors.Is(err, errEnough) {
-		return true, nil
-	}
-	return false, err
+	return snap.ListAccountIDs(after, limit)
 }
 
 // Accounts returns up to limit accounts whose ids come after one, in the order
 // of their ids, closed ones included.
 func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, error) {
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	var out []AccountInfo
-	err := snap.Accounts(func(row *directory.AccountRow) error {
-		if row.ID <= after {
-			return nil
-		}
-		if len(out) == limit {
-			return errEnough
-		}
-		i, err := r.readAccountInfo(snap, row)
-		out = append(out, i)
-		return err
-	})
-	if errors.Is(err, errEnough) {
-		err = nil
+	ids, err := r.ListAccountIDs(after, limit)
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	var out []AccountInfo
+	for _, id := range ids {
+		i, err := r.AccountByID(id)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, i)
+	}
+	return out, nil
 }
 
 func (r *Reader) readAccountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
-	i := AccountInfo{
-		ID:            row.ID,
-		Group:         row.Group,
-		Status:        findStatus(row),
-		Step:          Step(row.Step),
-		Created:       time.UnixMilli(int64(row.Created)),
-		QuotaBytes:    row.QuotaBytes,
-		QuotaMessages: row.QuotaMessages,
-		Suspended:     Status(row.Status) == Suspended,
-		Preserved:     row.Preserved,
-	}
+	profile := describeRow(row)
+	i := profile.BuildInfo()
+	i.Created = time.UnixMilli(int64(row.Created))
 	if len(row.WrappedKeys) == 0 {
 		return i, nil // shredded
 	}
@@ -138,22 +128,29 @@ func (r *Reader) readAccountInfo(snap *directory.Reader, row *directory.AccountR
 		return i, err
 	}
 	i.Locked = a.Locked()
+	i.Addresses, err = openAddresses(snap, a.keys, row)
+	return i, err
+}
+
+// openAddresses returns an account's addresses, the main one first.
+func openAddresses(snap *directory.Reader, keys rowseal.Keys, row *directory.AccountRow) ([]string, error) {
 	rows, err := snap.Addresses(row.ID)
 	if err != nil {
-		return i, err
+		return nil, err
 	}
-	for _, ar := range rows {
-		text, err := a.keys.OpenAddress(ar.Hash, ar.Sealed)
+	var addresses []string
+	for _, address := range rows {
+		text, err := keys.OpenAddress(address.Hash, address.Sealed)
 		if err != nil {
-			return i, err
+			return nil, err
 		}
-		if ar.Hash == row.Main {
-			i.Addresses = append([]string{text}, i.Addresses...)
+		if address.Hash == row.Main {
+			addresses = append([]string{text}, addresses...)
 		} else {
-			i.Addresses = append(i.Addresses, text)
+			addresses = append(addresses, text)
 		}
 	}
-	return i, nil
+	return addresses, nil
 }
 
 func (s Status) String() string {

@@ -179,7 +179,7 @@ func findLoginAddress(snap *directory.Reader, h mailstore.Hash) (directory.Addre
 
 // completeAddress adds a domain to a local part, as LoginAddress describes.
 func (r *Reader) completeAddress(snap *directory.Reader, local string) (key string, err error) {
-	domains, err := r.readDomainNames(snap)
+	domains, _, err := r.recallDomains()
 	if err != nil {
 		return "", err
 	}

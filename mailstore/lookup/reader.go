@@ -76,15 +76,15 @@ type Reader struct {
 	logins     remembered[*Login]
 	shortNames remembered[string]
 	routes     remembered[Target]
-	sealed     remembered[[]byte]          // by the name of a record
-	local      remembered[bool]            // by domain
-	orgs       remembered[map[string]bool] // one value, for HasOrganization
-	hashes     hashScan
+	sealed     remembered[[]byte] // by the name of a record
+	local      remembered[bool]   // by domain
+	domains    domainList
+	table      *accountTable
 
 	mu   sync.Mutex
 	open *simplelru.LRU[mailstore.AccountID, *Account]
 
-	stats struct{ syncs, failedSyncs, hits, misses, failedCloses atomic.Uint64 }
+	stats struct{ syncs, failedSyncs, hits, misses, failedCloses, profiles, visits atomic.Uint64 }
 }
 
 // New returns a Reader.
@@ -98,7 +98,12 @@ func New(cfg Config) *Reader {
 	if cfg.MaxAge <= 0 {
 		cfg.MaxAge = 5 * time.Second
 	}
-	return &Reader{cfg: cfg, uids: newUIDCache(), open: newLRU[mailstore.AccountID, *Account](cfg.Accounts, nil)}
+	return &Reader{
+		cfg:   cfg,
+		uids:  newUIDCache(),
+		table: newAccountTable(),
+		open:  newLRU[mailstore.AccountID, *Account](cfg.Accounts, nil),
+	}
 }
 
 // newLRU returns a list of at most size entries. It panics unless size is positive.
@@ -117,6 +122,8 @@ type Stats struct {
 	Hits        uint64 // accounts found open
 	Misses      uint64 // accounts whose keys had to be opened
 	Open        int    // accounts kept open
+	Profiles    uint64 // accounts read for the account table
+	Visits      uint64 // accounts visited by agendas
 	// FailedCloses counts snapshots whose release failed: they may pin space.
 	FailedCloses uint64
 }
@@ -132,6 +139,8 @@ func (r *Reader) Stats() Stats {
 		Hits:         r.stats.hits.Load(),
 		Misses:       r.stats.misses.Load(),
 		Open:         n,
+		Profiles:     r.stats.profiles.Load(),
+		Visits:       r.stats.visits.Load(),
 		FailedCloses: r.stats.failedCloses.Load(),
 	}
 }

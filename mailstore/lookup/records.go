@@ -68,12 +68,20 @@ func ScanRecords[T any](r *Reader, prefix string, fn func(T)) error {
 	})
 }
 
-// ListDomainNames returns the names of all domains as this node knows them, sorted. Unlike
-// Domains it reads no account.
-func (r *Reader) ListDomainNames() ([]string, error) {
+// ReadRecordVersions returns the versions of some of the cluster's records, as this node knows them.
+// Each change raises one, even if a later change takes it back.
+func (r *Reader) ReadRecordVersions(names ...string) ([]uint64, error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	return r.readDomainNames(snap)
+	versions := make([]uint64, len(names))
+	for i, name := range names {
+		row, _, err := snap.ClusterRecord(name)
+		if err != nil {
+			return nil, err
+		}
+		versions[i] = row.Version
+	}
+	return versions, nil
 }
 
 // ReadAccountRecord returns an account's record of the given name as this node knows it,
@@ -90,40 +98,22 @@ func ReadAccountRecord[T any](a *Account, name string) (value T, version uint64,
 	return value, row.Version, err
 }
 
-// ListAccountRecords returns the record of the given name of each account that has one and whose
-// erasure has not begun, as this node knows them. It bypasses the cache of open accounts. If some
-// are damaged, it returns the others with an error that matches mailstore.ErrDamaged.
-func ListAccountRecords[T any](r *Reader, name string) (map[mailstore.AccountID]T, error) {
+// PeekAccountRecord is ReadAccountRecord for background work. It bypasses the cache of open accounts, and
+// opens no keys if the record is empty. An account whose erasure has begun has no records.
+func PeekAccountRecord[T any](r *Reader, id mailstore.AccountID, name string) (value T, err error) {
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	all := map[mailstore.AccountID]T{}
-	var damaged error
-	err := snap.Accounts(func(row *directory.AccountRow) error {
-		record, err := snap.Record(row.ID, name)
-		if err != nil {
-			return err
-		}
-		if len(record.Value) == 0 || Status(row.Status) >= Closing {
-			return nil
-		}
-		value, err := openAccountRecord[T](r, row, name, record.Value)
-		if err != nil {
-			damaged = rowseal.Damaged("the record "+name+" of account "+row.ID.String(), err)
-		} else {
-			all[row.ID] = value
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
+	record, err := snap.Record(id, name)
+	if err != nil || len(record.Value) == 0 {
+		return value, err
 	}
-	return all, damaged
-}
-
-func openAccountRecord[T any](r *Reader, row *directory.AccountRow, name string, sealed []byte) (value T, err error) {
-	keys, err := r.cfg.Ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
+	row, _, err := snap.Account(id)
+	if err != nil || Status(row.Status) >= Closing {
+		return value, err
+	}
+	keys, err := r.peekKeys(&row)
 	if err != nil {
 		return value, err
 	}
-	return rowseal.OpenAccountRecord[T](rowseal.Keys{Account: keys}, name, sealed)
+	return rowseal.OpenAccountRecord[T](keys, name, record.Value)
 }

@@ -68,13 +68,6 @@ func (a *Account) RequestIndex() error {
 // RecordSearched names the account's record that is true once any node has begun to index the account.
 const RecordSearched = "searched"
 
-// ListSearchedAccounts returns the accounts that have RecordSearched in this node's state, ascending.
-func (r *Reader) ListSearchedAccounts() ([]mailstore.AccountID, error) {
-	snap := r.cfg.Directory.Read()
-	defer r.close(snap)
-	return snap.ListAccountsWithRecord(RecordSearched)
-}
-
 // CanIndex reports whether an account is on this node, open and not locked. It asks no other node.
 func (r *Reader) CanIndex(id mailstore.AccountID) (bool, error) {
 	a, err := r.openLocal(id)

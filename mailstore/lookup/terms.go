@@ -212,11 +212,6 @@ func (a *Account) ReadTerms() (Terms, error) {
 	return t, err
 }
 
-// ListTerms is ListAccountRecords for the terms.
-func (r *Reader) ListTerms() (map[mailstore.AccountID]Terms, error) {
-	return ListAccountRecords[Terms](r, RecordTerms)
-}
-
 // cached is a value at one state of the directory.
 type cached[T any] struct {
 	at    directoryAt
@@ -304,14 +299,19 @@ func (a *Account) computeAllowance() (Allowance, error) {
 	if err != nil {
 		return Allowance{}, err
 	}
-	hasPlan := t.Plan != ""
 	var plans Plans
-	if hasPlan {
+	if t.Plan != "" {
 		plans, err = ReadRecord[Plans](a.reader, RecordPlans)
 		if err != nil {
 			return Allowance{}, err
 		}
 	}
+	return t.FindAllowance(plans), nil
+}
+
+// FindAllowance returns the allowance of an account with these terms.
+func (t *Terms) FindAllowance(plans Plans) Allowance {
+	hasPlan := t.Plan != ""
 	plan, exists := plans[t.Plan]
 	if !exists {
 		// A plan that was removed while the account got it leaves only what was copied.
@@ -328,7 +328,7 @@ func (a *Account) computeAllowance() (Allowance, error) {
 		out.Forwarding = false
 		out.Redirects = false
 	}
-	return out, nil
+	return out
 }
 
 // FindUndeleteTime returns how long the account's deleted mail stays recoverable; 0 is off.

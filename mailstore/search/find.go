@@ -34,7 +34,7 @@ type Query struct {
 func (x *Index) Search(
 	ctx context.Context, id mailstore.AccountID, keys Keys, text []byte, body bool,
 ) (*Query, error) {
-	if !x.isIndexed(id) {
+	if !x.IsIndexed(id) {
 		return nil, ctx.Err()
 	}
 	x.stats.searches.Add(1)

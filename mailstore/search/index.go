@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,6 +44,7 @@ type Index struct {
 	open     *list.List                   // accounts that are open, most recently used first
 	docs     int                          // of these
 	broken   map[mailstore.AccountID]bool // get no index until the node restarts
+	changed  map[mailstore.AccountID]bool // see TakeChangedAccounts
 
 	stats counters
 }
@@ -101,6 +103,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 		dir:      dir,
 		opts:     o,
 		log:      o.Logger,
+		changed:  map[mailstore.AccountID]bool{},
 		broken:   map[mailstore.AccountID]bool{},
 		accounts: map[mailstore.AccountID]*account{},
 		open:     list.New(),
@@ -191,6 +194,7 @@ func (x *Index) acquireAccount(id mailstore.AccountID, keys Keys, create bool) (
 		}
 		a = x.newAccount(id)
 		x.accounts[id] = a
+		x.changed[id] = true
 	}
 	a.users++
 	x.mu.Unlock()
@@ -250,6 +254,7 @@ func (x *Index) Want(id mailstore.AccountID) error {
 	}
 	a := x.newAccount(id)
 	x.accounts[id] = a
+	x.changed[id] = true
 	x.mu.Unlock()
 	// The folder records this across restarts. If a crash loses it, the next call
 	// recreates it.
@@ -260,8 +265,17 @@ func (x *Index) Want(id mailstore.AccountID) error {
 	return nil
 }
 
-// isIndexed reports whether an account is indexed.
-func (x *Index) isIndexed(id mailstore.AccountID) bool {
+// TakeChangedAccounts returns the accounts that have got or lost their index since the last call.
+func (x *Index) TakeChangedAccounts() []mailstore.AccountID {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	ids := slices.Collect(maps.Keys(x.changed))
+	x.changed = map[mailstore.AccountID]bool{}
+	return ids
+}
+
+// IsIndexed reports whether an account is indexed.
+func (x *Index) IsIndexed(id mailstore.AccountID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.accounts[id] != nil
@@ -276,6 +290,7 @@ func (x *Index) Remove(id mailstore.AccountID) error {
 		return nil
 	}
 	delete(x.accounts, id)
+	x.changed[id] = true
 	x.evictAccount(a)
 	x.mu.Unlock()
 	a.change.Lock()

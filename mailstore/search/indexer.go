@@ -155,7 +155,7 @@ func (in *Indexer) ChangedAll() {
 }
 
 func (in *Indexer) markDirty(id mailstore.AccountID, all bool) {
-	if !all && !in.x.isIndexed(id) {
+	if !all && !in.x.IsIndexed(id) {
 		return
 	}
 	in.mu.Lock()

@@ -43,7 +43,7 @@ func (in *Indexer) forgetAccount(id mailstore.AccountID) {
 
 // runJob opens an account and calls work.
 func (in *Indexer) runJob(ctx context.Context, id mailstore.AccountID, work func(*accountJob) error) error {
-	if !in.x.isIndexed(id) {
+	if !in.x.IsIndexed(id) {
 		in.forgetAccount(id)
 		return nil
 	}

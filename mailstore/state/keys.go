@@ -68,6 +68,10 @@ var tables = []byte{
 	tabPreservation, tabPreservedFolder, tabPreserved, tabPreservedEvent,
 }
 
+// AccountTables are the tables to watch for a change of an account's mail, mailboxes, limits or import.
+// Each change of messages also writes the account's own row.
+var AccountTables = []byte{tabAccount, tabUndelete, tabPreservation, tabImport}
+
 func keywordKey(k *machine.Keys, b []byte, a mailstore.AccountID, id uint16) []byte {
 	return binary.BigEndian.AppendUint16(k.AccountKey(b, tabKeyword, a), id)
 }

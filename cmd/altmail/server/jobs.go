@@ -61,6 +61,11 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 		Wake:    driver.GroupWakeups(),
 		Limit:   30 * time.Minute,
 	}, {
+		Name:    "account-table",
+		Purpose: "keeps the table of accounts in memory current",
+		Step:    job.NewStep(n.lookup.UpdateTable),
+		Every:   2 * time.Second,
+	}, {
 		Name:    "account-changes",
 		Purpose: "finishes interrupted changes of accounts",
 		Step:    driver.ScanAccounts,
@@ -108,7 +113,8 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 	}, {
 		Name:    "searched-accounts",
 		Purpose: "makes all nodes index the same accounts",
-		Step:    n.shareSearchedAccounts,
+		Step:    n.shareSearchedAccounts(),
+		Every:   2 * time.Second,
 		Yields:  true,
 	}, {
 		Name:    "junk-checks",
@@ -246,9 +252,10 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 	}, {
 		Name:    "quota-warnings",
 		Purpose: "mails users whose accounts are nearly full",
-		Step:    n.sweeper.WatchQuotas(),
+		Step:    n.sweeper.WatchQuotas,
 		Every:   2 * time.Second,
 		When:    n.maySweepAccounts,
+		Reset:   n.sweeper.ForgetQuotas,
 		Yields:  true,
 	}, {
 		Name:    "quota-deferrals",
@@ -261,6 +268,7 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 		Step:    n.sweeper.ExpireFolders,
 		Every:   2 * time.Second,
 		When:    n.maySweepAccounts,
+		Reset:   n.sweeper.ForgetExpiries,
 		Yields:  true,
 	}, {
 		Name:    "dns-members",

@@ -2,8 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster/job"
@@ -13,49 +11,38 @@ import (
 )
 
 const (
-	// minSearchedPause and maxSearchedPause bound the time between two comparisons of the searched accounts.
-	minSearchedPause = 2 * time.Second
-	maxSearchedPause = 30 * time.Second
-	// searchedPauseFactor makes the pause longer in a large directory, so that reading it takes about
-	// one part in so many of a core.
-	searchedPauseFactor = 200
 	// searchedLimit bounds the writing of one record.
 	searchedLimit = time.Minute
+	// searchedRetry is the wait for an account that this node's mail group does not have yet.
+	searchedRetry = 10 * time.Second
 )
 
-// shareSearchedAccounts is the step that makes all nodes index the same accounts. It writes
-// lookup.RecordSearched for those that this node indexes, and indexes those that have the record.
-// No search waits for it.
-func (n *Node) shareSearchedAccounts(ctx context.Context) (job.Result, error) {
-	begun := time.Now()
-	recorded, err := n.lookup.ListSearchedAccounts()
-	if err != nil {
-		return job.Result{}, fmt.Errorf("list the searched accounts: %w", err)
-	}
-	indexed := n.search.Accounts()
-	accounts := job.NewBatch(ctx, "account", searchedLimit)
-	n.visitIndexable(accounts, recorded, indexed, func(_ context.Context, id mailstore.AccountID) error {
-		return n.search.Want(id)
+// shareSearchedAccounts returns the step that makes all nodes index the same accounts. No search waits for it.
+func (n *Node) shareSearchedAccounts() job.Step {
+	agenda := &lookup.Agenda{Lookup: n.lookup, Limit: searchedLimit}
+	return job.NewStep(func(ctx context.Context) error {
+		agenda.Add(n.search.TakeChangedAccounts()...)
+		return agenda.VisitAccounts(ctx, time.Now(), "", n.shareSearchedAccount)
 	})
-	pause := min(max(minSearchedPause, searchedPauseFactor*time.Since(begun)), maxSearchedPause)
-	n.visitIndexable(accounts, indexed, recorded, n.recordSearchedAccount)
-	return job.Result{Next: pause}, accounts.Err()
 }
 
-// visitIndexable calls visit for the accounts that can have an index and are not in the sorted list except.
-func (n *Node) visitIndexable(accounts *job.Batch, ids, except []mailstore.AccountID, visit func(context.Context, mailstore.AccountID) error) {
-	for _, id := range ids {
-		if _, found := slices.BinarySearch(except, id); found {
-			continue
-		}
-		accounts.Do(id, func(ctx context.Context) error {
-			ok, err := n.lookup.CanIndex(id)
-			if err != nil || !ok {
-				return err
-			}
-			return visit(ctx, id)
-		})
+// shareSearchedAccount writes lookup.RecordSearched for an account that this node indexes, and indexes
+// one that has the record.
+func (n *Node) shareSearchedAccount(ctx context.Context, p lookup.Profile) (due time.Time, err error) {
+	if p.IsErased() || p.Locked || p.Searched == n.search.IsIndexed(p.ID) {
+		return time.Time{}, nil
 	}
+	ok, err := n.lookup.CanIndex(p.ID)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if !ok {
+		return time.Now().Add(searchedRetry), nil
+	}
+	if p.Searched {
+		return time.Time{}, n.search.Want(p.ID)
+	}
+	return time.Time{}, n.recordSearchedAccount(ctx, p.ID)
 }
 
 func (n *Node) recordSearchedAccount(ctx context.Context, id mailstore.AccountID) error {

@@ -4556,8 +4556,11 @@ type ListAccountsRequest struct {
 	After string                 `protobuf:"bytes,1,opt,name=after,proto3" json:"after,omitempty"`  // id of the last account of the page before
 	Limit uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"` // 0: 1000
 	// If set, only matching accounts are listed; a page may then be empty and still have a next.
-	Customer      string `protobuf:"bytes,3,opt,name=customer,proto3" json:"customer,omitempty"`
-	Plan          string `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
+	Customer string `protobuf:"bytes,3,opt,name=customer,proto3" json:"customer,omitempty"`
+	Plan     string `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
+	// Gives only id, addresses, status, group, quota, use, deleted mail, locked, imported_hash, plan,
+	// customer, paid_until, step and closed_by, at a small fraction of the cost.
+	Brief         bool `protobuf:"varint,5,opt,name=brief,proto3" json:"brief,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4618,6 +4621,13 @@ func (x *ListAccountsRequest) GetPlan() string {
 		return x.Plan
 	}
 	return ""
+}
+
+func (x *ListAccountsRequest) GetBrief() bool {
+	if x != nil {
+		return x.Brief
+	}
+	return false
 }
 
 type ListAccountsResponse struct {
@@ -16286,12 +16296,13 @@ const file_admin_proto_rawDesc = "" +
 	"paid_until\x18! \x01(\tR\tpaidUntil\x12\x16\n" +
 	"\x06invite\x18( \x01(\bR\x06invite\x12\x1a\n" +
 	"\bimported\x182 \x01(\bR\bimportedB\x0e\n" +
-	"\f_quota_bytes\"q\n" +
+	"\f_quota_bytes\"\x87\x01\n" +
 	"\x13ListAccountsRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x1a\n" +
 	"\bcustomer\x18\x03 \x01(\tR\bcustomer\x12\x12\n" +
-	"\x04plan\x18\x04 \x01(\tR\x04plan\"a\n" +
+	"\x04plan\x18\x04 \x01(\tR\x04plan\x12\x14\n" +
+	"\x05brief\x18\x05 \x01(\bR\x05brief\"a\n" +
 	"\x14ListAccountsResponse\x125\n" +
 	"\baccounts\x18\x01 \x03(\v2\x19.altmail.admin.v1.AccountR\baccounts\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\tR\x04next\".\n" +

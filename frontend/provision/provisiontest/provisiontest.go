@@ -4,6 +4,7 @@ package provisiontest
 import (
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -142,8 +143,9 @@ func (s *Shop) CloseAccount(address string, erase bool) {
 
 // FailOnce makes the nth proposal to the directory fail.
 func (s *Shop) FailOnce(n int) {
+	var proposals atomic.Int64
 	s.Store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
-		if n--; n == 0 {
+		if proposals.Add(1) == int64(n) {
 			return cluster.ErrUnavailable
 		}
 		return nil

@@ -47,6 +47,8 @@ func Open(db *machine.DB) (*Machine, error) {
 // Open makes m the open machine of group 0. It must be new or closed, and nobody may be using it.
 func (m *Machine) Open(db *machine.DB) error {
 	*m = Machine{}
+	m.Track(AccountTables...)
+	m.Track(DomainTables...)
 	return m.Init(db, cluster.Directory, m, tables)
 }
 

@@ -113,6 +113,26 @@ func (r *Reader) Accounts(fn func(*AccountRow) error) error {
 	})
 }
 
+// ListAccountIDs returns the first ids above a given one, closed accounts included, up to a limit.
+func (r *Reader) ListAccountIDs(after mailstore.AccountID, limit int) ([]mailstore.AccountID, error) {
+	var ids []mailstore.AccountID
+	first := append(r.AccountKey(nil, tabDirAccount, after), 0)
+	err := r.ScanFrom(r.TableKey(nil, tabDirAccount), first, func(k, _ []byte) error {
+		if len(k) != 8 {
+			return machine.Corrupt("account key")
+		}
+		if len(ids) == limit {
+			return errStopScan
+		}
+		ids = append(ids, mailstore.AccountID(binary.BigEndian.Uint64(k)))
+		return nil
+	})
+	if err != nil && !errors.Is(err, errStopScan) {
+		return nil, err
+	}
+	return ids, nil
+}
+
 // AddressByHash returns the row of an address, which names its account.
 func (r *Reader) AddressByHash(h mailstore.Hash) (AddressRow, bool, error) {
 	row := AddressRow{Hash: h}
@@ -167,11 +187,8 @@ func (r *Reader) ClusterRecord(name string) (RecordRow, bool, error) {
 // ClusterRecords calls fn for each record of the cluster whose name begins with prefix, in the
 // order of their names.
 func (r *Reader) ClusterRecords(prefix string, fn func(*RecordRow) error) error {
-	return r.Scan(r.TableKey(nil, tabClusterRecord), func(k, v []byte) error {
-		if len(k) < len(prefix) || string(k[:len(prefix)]) != prefix {
-			return nil
-		}
-		row := RecordRow{Name: string(k)}
+	return r.Scan(r.IDKey(nil, tabClusterRecord, []byte(prefix)), func(k, v []byte) error {
+		row := RecordRow{Name: prefix + string(k)}
 		if err := row.decode(bytes.Clone(v)); err != nil {
 			return err
 		}

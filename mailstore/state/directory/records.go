@@ -72,28 +72,6 @@ func (r *Reader) Records(a mailstore.AccountID, prefix string) ([]RecordRow, err
 	return rows, err
 }
 
-// ListAccountsWithRecord returns the accounts whose record of the given name has bytes, ascending.
-func (r *Reader) ListAccountsWithRecord(name string) ([]mailstore.AccountID, error) {
-	var ids []mailstore.AccountID
-	err := r.Scan(r.TableKey(nil, tabRecord), func(k, v []byte) error {
-		if len(k) <= 8 {
-			return machine.Corrupt("record key")
-		}
-		if string(k[8:]) != name {
-			return nil
-		}
-		var row RecordRow
-		if err := row.decode(v); err != nil {
-			return err
-		}
-		if len(row.Value) > 0 {
-			ids = append(ids, mailstore.AccountID(binary.BigEndian.Uint64(k)))
-		}
-		return nil
-	})
-	return ids, err
-}
-
 func (c *checker) checkRecords(r *Reader) error {
 	return c.Scan(c.TableKey(nil, tabRecord), func(k, v []byte) error {
 		if len(k) <= 8 {

@@ -40,6 +40,12 @@ var tables = []byte{
 	tabReservation, tabReservationEnd, tabAccReservation, tabTraits, tabSkeleton,
 }
 
+// These are the tables to watch for a change of an account, and of the list of domains.
+var (
+	AccountTables = []byte{tabDirAccount, tabAccAddress, tabCredential, tabRecord, tabShared}
+	DomainTables  = []byte{tabDomain}
+)
+
 // Domain is a domain that mail is taken for: a keyed hash and the sealed name.
 type Domain struct {
 	Hash   mailstore.Hash

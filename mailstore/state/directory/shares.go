@@ -140,19 +140,6 @@ func (r *Reader) SharedWith(grantee mailstore.AccountID) ([]ShareRow, error) {
 	return out, err
 }
 
-// Owners returns the accounts that have share records as owners.
-func (r *Reader) Owners() (map[mailstore.AccountID]bool, error) {
-	out := map[mailstore.AccountID]bool{}
-	err := r.Scan(r.TableKey(nil, tabShared), func(k, _ []byte) error {
-		if len(k) != 16 {
-			return machine.Corrupt("share key")
-		}
-		out[mailstore.AccountID(binary.BigEndian.Uint64(k))] = true
-		return nil
-	})
-	return out, err
-}
-
 // SharesOf returns the accounts that one may share mailboxes with, in the order
 // of their ids.
 func (r *Reader) SharesOf(owner mailstore.AccountID) ([]ShareRow, error) {

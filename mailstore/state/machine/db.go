@@ -50,6 +50,7 @@ type DB struct {
 	log        *slog.Logger
 	fatal      sync.Once
 	isVerified atomic.Bool // see Verified
+	watchers   watcherSet
 
 	mu        sync.Mutex
 	machines  map[cluster.GroupID]*Machine

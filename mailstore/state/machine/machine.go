@@ -93,8 +93,9 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 	return nil
 }
 
-// loadCachedRows reads the rows a machine keeps in memory.
+// loadCachedRows reads the rows a machine keeps in memory, and makes the watchers read theirs.
 func (m *Machine) loadCachedRows() error {
+	m.db.watchers.reportTables(&m.t.tracked)
 	var at appliedRow
 	if _, err := m.db.Get(m.TableKey(nil, tabApplied), at.decode); err != nil {
 		return err
@@ -292,6 +293,7 @@ func (m *Machine) applyBatch(at *appliedRow, entries []cluster.Entry) ([]cluster
 	t.batch = Pebble(m.db).NewIndexedBatch()
 	t.before = at.index
 	t.Sync = false
+	t.changed = t.changed[:0]
 
 	results, err := m.executeAndCommit(t, at, entries)
 	closeErr := t.batch.Close()
@@ -330,6 +332,7 @@ func (m *Machine) executeAndCommit(t *Tx, at *appliedRow, entries []cluster.Entr
 	if err := t.batch.Commit(how); err != nil {
 		return nil, fmt.Errorf("commit the batch: %w", err)
 	}
+	m.db.watchers.reportRows(t.changed)
 	return results, nil
 }
 

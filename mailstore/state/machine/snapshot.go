@@ -51,7 +51,12 @@ func (s *Snapshot) Iter(lower, upper []byte) (Iterator, error) {
 
 // Scan calls fn for each row under prefix with what follows prefix in its key.
 func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
-	it, err := s.Iter(prefix, Upper(prefix))
+	return s.ScanFrom(prefix, prefix, fn)
+}
+
+// ScanFrom is Scan for the rows whose keys are not below first, which begins with prefix.
+func (s *Snapshot) ScanFrom(prefix, first []byte, fn func(rest, v []byte) error) error {
+	it, err := s.Iter(first, Upper(prefix))
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,9 @@ type Tx struct {
 	Value  []byte // scratch for values
 	// Sync makes the batch durable before it counts as applied.
 	Sync bool
+
+	tracked [256]bool    // see Machine.Track
+	changed []changedRow // by the batch, in those tables
 }
 
 // Absent is the hash of a row that does not exist.
@@ -44,6 +47,7 @@ func (t *Tx) Put(key []byte, old Sum, value []byte) (Sum, error) {
 	t.sum.remove(old)
 	t.sum.add(s)
 	t.seen.add(key)
+	t.noteChange(key)
 	t.recent.put(t.before, key, value)
 	if err := t.batch.Set(key, value, nil); err != nil {
 		return s, fmt.Errorf("write state: %w", err)
@@ -54,6 +58,7 @@ func (t *Tx) Put(key []byte, old Sum, value []byte) (Sum, error) {
 // Delete removes the row whose hash is old.
 func (t *Tx) Delete(key []byte, old Sum) error {
 	t.sum.remove(old)
+	t.noteChange(key)
 	t.recent.delete(key)
 	if err := t.batch.Delete(key, nil); err != nil {
 		return fmt.Errorf("delete row: %w", err)

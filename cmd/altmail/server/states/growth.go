@@ -16,8 +16,8 @@ const (
 	// fullGroup is the number of messages at which a group should get no more accounts, because
 	// the time to install its state grows with it. The advice ends a tenth below.
 	fullGroup = 50_000_000
-	// recountAfter is how long a count of the messages is used.
-	recountAfter = 10 * time.Minute
+	// recountAfter is how long a count of the messages is used. A group takes months to fill.
+	recountAfter = 24 * time.Hour
 )
 
 // GrowthAdvice advises a new mail group when even the emptiest one is full. It is safe for
