@@ -98,11 +98,15 @@ func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan
 	if err != nil {
 		return nil, err
 	}
-	if err := s.applyPlanToAll(ctx, name); err != nil {
-		note := fmt.Sprintf("the plan is changed; the cluster updates its remaining accounts in the background (%v)", err)
-		return []string{note}, nil
+	err = s.applyPlanToAll(ctx, name)
+	if err == nil {
+		return nil, nil
 	}
-	return nil, nil
+	note := "the plan is changed; the cluster updates its remaining accounts in the background"
+	if ctx.Err() == nil { // with many accounts, it is no fault that the time is up
+		note += fmt.Sprintf(" (%v)", err)
+	}
+	return []string{note}, nil
 }
 
 // applyPlanToAll calls ApplyPlan for the accounts that lack the values of the named plan.
