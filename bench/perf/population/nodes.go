@@ -50,9 +50,12 @@ func (s *survey) readGreeting(ctx context.Context) error {
 	return c.Close()
 }
 
+// firstVisitTime is enough for the jobs of a node that has started to look at one account.
+const firstVisitTime = time.Millisecond
+
 // measureIdle measures the only node without clients, after the work of its start.
 func (s *survey) measureIdle(ctx context.Context) error {
-	if err := pause(ctx, s.options.Idle); err != nil {
+	if err := pause(ctx, s.options.Idle+time.Duration(s.accounts)*firstVisitTime); err != nil {
 		return err
 	}
 	used, err := s.measureCPU(func() error { return pause(ctx, s.options.Idle) })
