@@ -16,6 +16,12 @@ var (
 		Meaning:  "Sign-ups wait for their payment.",
 		Remedy:   "See `altmail erasure list`.",
 	})
+	accountsLoading = condition.Define(condition.Kind{
+		Code:     "accounts_loading",
+		Severity: condition.Note,
+		Meaning:  "The node that was asked is still loading its accounts, as after a start. It serves mail, but payments and new accounts wait.",
+		Remedy:   "Run `altmail cluster status` again in a minute, or on another node.",
+	})
 	accountsKept = condition.Define(condition.Kind{
 		Code:     "closed_accounts_kept",
 		Severity: condition.Note,

@@ -167,6 +167,10 @@ func (s *Closures) markAccount(now Situation, profile lookup.Profile) (due time.
 // SummarizeErasures returns the lines of cluster status about pending erasures, from this node's
 // state. Notes describe the usual course, and warnings need the operator.
 func (s *Closures) SummarizeErasures(ctx context.Context) (out []condition.Condition) {
+	if s.isLoadingAccounts(ctx) {
+		return []condition.Condition{accountsLoading.New("",
+			"this node is still loading its accounts, so closed, unpaid and preserved ones are not shown; ask again in a minute")}
+	}
 	now, marks, err := s.findPendingAccounts(ctx)
 	if err != nil { // after damage, the marks of the other accounts are still there
 		out = append(out, condition.Unreadable.New("terms", "could not read the terms of all accounts: %v; run: altmail check", err))
@@ -179,6 +183,14 @@ func (s *Closures) SummarizeErasures(ctx context.Context) (out []condition.Condi
 	out = append(out, s.Preservations.describePreservations(ctx, preserved)...)
 	marks = slices.DeleteFunc(marks, func(m pendingMark) bool { return !m.isClosed && !m.isUnpaid })
 	return append(out, s.describeErasures(ctx, now, marks)...)
+}
+
+// isLoadingAccounts reports whether the account table needs longer than the status may wait. Other
+// errors come again when the table is read.
+func (s *Closures) isLoadingAccounts(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	return errors.Is(s.Lookup.UpdateTable(ctx), cluster.ErrUnavailable)
 }
 
 // describeErasures returns the lines about accounts that are closed or unpaid.

@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -99,5 +100,20 @@ func TestErasureFollowsShortPause(t *testing.T) {
 	s.pass(0)
 	if got := s.ReadInfo(s.Anna).Status; got != lookup.Closed {
 		t.Errorf("status %v after the pause", got)
+	}
+}
+
+func TestStatusWhileAccountsLoad(t *testing.T) {
+	s := newShop(t)
+	for _, id := range s.addCustomers(100) {
+		s.Is(s.Commit.SetQuota(s.ctx, id, 77, 0), nil)
+	}
+	ended, cancel := context.WithCancel(s.ctx)
+	cancel()
+	if lines := s.Closures.SummarizeErasures(ended); len(lines) != 1 || lines[0].Code != "accounts_loading" {
+		t.Errorf("without time to load the accounts: %v", lines)
+	}
+	if lines := s.Closures.SummarizeErasures(s.ctx); len(lines) > 0 {
+		t.Errorf("with time: %v", lines)
 	}
 }

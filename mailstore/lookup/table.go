@@ -28,7 +28,7 @@ const loadPiece = 64
 // accountTable has a profile of each account that is not Closed.
 type accountTable struct {
 	// These two let a greeting go on while many accounts are being loaded.
-	isBehind atomic.Bool // stale is not empty
+	isBehind atomic.Bool // a round has work left
 	allScram atomic.Bool // importedHashes was 0 at the end of the last round
 
 	mu      sync.Mutex
@@ -125,6 +125,7 @@ func (r *Reader) beginRound() error {
 	ids, all := takeAccounts(t.watcher)
 	t.needsAll = t.needsAll || all
 	if t.needsAll {
+		t.isBehind.Store(true)
 		ids, err = r.ListAccountIDs(0, math.MaxInt)
 		if err != nil {
 			return err
