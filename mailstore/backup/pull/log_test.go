@@ -209,7 +209,7 @@ func TestNoLog(t *testing.T) {
 	}
 	w, err := repo.NewWriter(context.Background(), st, "")
 	k.must(err)
-	_, err = w.Prune(context.Background(), snaps[2:3], func(int, int) {})
+	_, err = w.Prune(context.Background(), snaps[2:3], 0, func(int, int) {})
 	k.must(errors.Join(err, w.Close()))
 	k.check(st)
 	for i := range 3 {

@@ -47,6 +47,9 @@ type Options struct {
 	Attempts int
 	// Pause is how long it waits after every node failed. Default: 2 s.
 	Pause time.Duration
+	// Protect, if set, is called when the snapshot is saved, with the repository still locked. If
+	// it fails, the cluster does not count the pull as a backup, so that its status warns.
+	Protect func() error
 }
 
 // Result is the result of a pull.
@@ -63,6 +66,8 @@ type Result struct {
 	Unavailable int
 	// Since is the start time of the fetched logs, or zero if there are none.
 	Since time.Time
+	// Unprotected is the error of Options.Protect.
+	Unprotected error
 }
 
 // ErrUnreachable means that no node answers.
@@ -160,7 +165,10 @@ func (p *puller) pullSnapshot(ctx context.Context) (*Result, error) {
 	}
 	p.res.Snapshot = snap
 
-	if len(s.unavailable) == 0 {
+	if p.o.Protect != nil {
+		p.res.Unprotected = p.o.Protect()
+	}
+	if len(s.unavailable) == 0 && p.res.Unprotected == nil {
 		confirm := func(n *node) error { return n.callJSON(ctx, "POST", "confirm", nil, new(struct{})) }
 		if err := p.retryOnNodes(ctx, confirm); err != nil {
 			p.o.Log.Warn("the snapshot is complete, but cluster status does not know it", "err", err)

@@ -53,10 +53,10 @@ func TestCrash(t *testing.T) {
 					return errors.Join(err, w.Close())
 				}
 				*done = 10
-				if _, err := w.Prune(ctx, all[:len(all)-1], func(int, int) {}); err != nil {
+				if _, err := w.Prune(ctx, all[:len(all)-1], 0, func(int, int) {}); err != nil {
 					return errors.Join(err, w.Close())
 				}
-				if _, err := w.Prune(ctx, nil, func(int, int) {}); err != nil {
+				if _, err := w.Prune(ctx, nil, 0, func(int, int) {}); err != nil {
 					return errors.Join(err, w.Close())
 				}
 				*done = 11

@@ -41,7 +41,7 @@ func TestDamagedEnd(t *testing.T) {
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.Prune(ctx, snaps[:1], func(int, int) {}); err != nil {
+	if _, err := w.Prune(ctx, snaps[:1], 0, func(int, int) {}); err != nil {
 		t.Fatal(err)
 	}
 	if err := w.Close(); err != nil {
@@ -158,7 +158,7 @@ func TestPruneDamaged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.Prune(ctx, all[:1], func(int, int) {}); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "--repair") {
+	if _, err := w.Prune(ctx, all[:1], 0, func(int, int) {}); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "--repair") {
 		t.Errorf("pruned: %v", err)
 	}
 	w.Close()
@@ -193,13 +193,13 @@ func TestPruneListLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	delete(w.objects, object{KindList, IDs(s.Parts[0].Lists)[0]})
-	if _, err := w.Prune(ctx, nil, func(int, int) {}); !errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), "remove that file") {
+	if _, err := w.Prune(ctx, nil, 0, func(int, int) {}); !errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), "remove that file") {
 		t.Fatal(err)
 	}
 	if err := st.Remove(ctx, s.Name); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.Prune(ctx, nil, func(int, int) {}); err != nil {
+	if _, err := w.Prune(ctx, nil, 0, func(int, int) {}); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"strings"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -110,7 +111,12 @@ func (d *Dir) Write(ctx context.Context, name string, parts ...[]byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := disk.ReplaceFile(d.fs, d.fullPath(name), d.fullPath(tempFolder+"/"+d.fs.PathBase(name)), parts...); err != nil {
+	temp := tempFolder + "/" + d.fs.PathBase(name)
+	err := disk.ReplaceFile(d.fs, d.fullPath(name), d.fullPath(temp), parts...)
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		return errors.Join(fmt.Errorf("write %s: %w: %w", name, err, ErrFull), d.Remove(ctx, temp))
+	}
+	if err != nil {
 		// The next Lock removes the temporary file.
 		return fmt.Errorf("write %s: %w", name, err)
 	}

@@ -21,9 +21,14 @@ const (
 	snapshotFolder = "snapshots"
 	readingFolder  = "reading"
 	configName     = "repo"
-	planName       = "prune"
+	planName       = "prune" // left by an interrupted prune of version 0.1.0
+	unusedName     = "unused"
 	replacedName   = "replaced"
 )
+
+func packName(id ID) string { return packFolder + "/" + id.String() }
+
+func indexName(id ID) string { return indexFolder + "/" + id.String() }
 
 // Version is the format of repositories and snapshots. This build reads no other.
 const Version = 5
@@ -102,6 +107,8 @@ type entry struct {
 	size uint32
 	sum  ID // SHA-256 of the stored bytes
 }
+
+func (e entry) object() object { return object{e.kind, e.id} }
 
 func appendEntry(b []byte, e *entry) []byte {
 	b = append(b, byte(e.kind))
@@ -347,11 +354,11 @@ type config struct {
 	Cluster string `json:"cluster"` // the part of the cluster's id that a restore keeps
 }
 
-// CheckFormat returns mailstore.ErrFormat if st holds a repository of another format. It leaves
-// other errors to Open and NewWriter.
+// CheckFormat returns mailstore.ErrFormat if st holds a repository of another format, and
+// ErrNoAnswer if its server fails. It leaves other errors to Open and NewWriter.
 func CheckFormat(ctx context.Context, st Storage) error {
 	_, err := readConfig(ctx, st)
-	if errors.Is(err, mailstore.ErrFormat) {
+	if errors.Is(err, mailstore.ErrFormat) || errors.Is(err, ErrNoAnswer) {
 		return err
 	}
 	return nil
@@ -361,7 +368,7 @@ func CheckFormat(ctx context.Context, st Storage) error {
 func readConfig(ctx context.Context, st Storage) (config, error) {
 	b, err := st.Read(ctx, configName, 0, -1)
 	if errors.Is(err, ErrMissing) {
-		return config{}, fmt.Errorf("%w: %s", ErrNoRepo, st)
+		return config{}, explainNoConfig(ctx, st)
 	}
 	if err != nil {
 		return config{}, err

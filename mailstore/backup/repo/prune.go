@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Keep says which snapshots stay. The newest one always does.
@@ -55,386 +57,339 @@ func (k Keep) Choose(all []*Snapshot, now time.Time) (stay, leave []*Snapshot) {
 	return stay, leave
 }
 
-// plan is the file that lists the snapshots to remove. It is durable before the first
-// removal and is deleted when nothing of them remains.
-type plan struct {
-	Version   int      `json:"version"`
-	Snapshots []string `json:"snapshots"` // files
-}
-
 // Pruned is the result of Prune.
 type Pruned struct {
 	Snapshots int   `json:"snapshots"` // removed
 	Packs     int   `json:"packs"`     // removed
 	Rewritten int   `json:"rewritten"` // packs replaced by new ones; the next prune removes them
-	Objects   int   `json:"objects"`   // dead ones
-	Bytes     int64 `json:"bytes"`     // by which it shrank
+	Objects   int   `json:"objects"`   // dead ones in the removed and the replaced packs
+	Bytes     int64 `json:"bytes"`     // by which it shrank; 0 if the storage keeps versions
+	Written   int64 `json:"written"`   // bytes
+	Unused    int64 `json:"unused"`    // bytes of dead bodies that stay, without their keys
+	Retained  int64 `json:"retained"`  // bytes of the removed packs, if the storage keeps versions
+	Damaged   int   `json:"damaged"`   // packs that stay because their contents are unknown
 }
 
-// Prune removes snapshots and every object that no other snapshot needs. A pack with
-// such an object is rewritten without it, and the next prune removes the old pack.
-// Prune may be interrupted and repeated; it first completes an existing plan. It
-// returns ErrDamaged if a retained snapshot is unreadable, because its objects are
-// then unknown.
-func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress func(done, all int)) (p Pruned, err error) {
+// Prune removes snapshots and all metadata that no other snapshot needs, which includes the keys
+// of deleted messages. Dead bodies may stay, up to the share maxUnused (0 to 1) of all bytes.
+//
+// A pack that also has live objects is replaced by a new one. Some S3 servers answer before a write
+// is on disk, so the old pack stays until the next prune has read the copies again, unless the
+// storage is full.
+//
+// Prune may be interrupted and repeated. It returns ErrDamaged if a retained snapshot is
+// unreadable, because its objects are then unknown.
+func (w *Writer) Prune(
+	ctx context.Context, leave []*Snapshot, maxUnused float64, reportProgress func(done, all int),
+) (Pruned, error) {
 	if err := w.selectAll(ctx); err != nil {
-		return p, err
+		return Pruned{}, err
 	}
-	todo, err := w.readPlan(ctx)
+	s, err := w.surveyPacks(ctx, leave)
 	if err != nil {
-		return p, err
+		return Pruned{}, err
 	}
-	todo.Version = Version
-	for _, s := range leave {
-		if !slices.Contains(todo.Snapshots, s.Name) {
-			todo.Snapshots = append(todo.Snapshots, s.Name)
-		}
-	}
-	// Everything that stays must be readable before anything goes.
-	live, err := w.liveObjects(ctx, todo.Snapshots)
-	if err != nil {
-		return p, err
-	}
-	if len(live) == 0 && len(todo.Snapshots) == 0 {
+	if len(s.live) == 0 && len(leave) == 0 {
 		// The objects belong to an unfinished first pull, which may take days and will
 		// resume from them.
-		return p, nil
+		return Pruned{}, nil
+	}
+	versions, err := findVersions(ctx, w.st)
+	if err != nil {
+		return Pruned{}, err
 	}
 
-	b, err := json.Marshal(todo)
-	if err != nil {
-		return p, err
+	p := &pruner{
+		w:             w,
+		survey:        s,
+		todo:          s.planPrune(maxUnused),
+		keepsVersions: versions != nil,
+		tails:         map[ID][]entry{},
+		isNew:         map[ID]bool{},
 	}
-	if err := writeChecked(ctx, w.st, planName, false, b); err != nil {
-		return p, err
+	for _, pack := range s.packs {
+		p.tails[pack.pack] = pack.entries
 	}
-	for _, name := range todo.Snapshots {
-		if err := w.st.Remove(ctx, name); err != nil {
-			return p, err
-		}
-		p.Snapshots++
+	w.written = 0
+	if err := p.removeUnneeded(ctx, leave); err != nil {
+		return Pruned{}, err
 	}
-	if err := w.repackLive(ctx, live, &p, reportProgress); err != nil {
-		return p, err
+	if err := p.repackAll(ctx, reportProgress); err != nil {
+		return Pruned{}, err
 	}
-	return p, w.st.Remove(ctx, planName)
+	if err := p.retryWithRoom(ctx, func() error { return p.recordNewPacks(ctx) }); err != nil {
+		return Pruned{}, err
+	}
+	return p.buildResult(), w.loadIndex(ctx)
 }
 
-// readPlan returns the plan of an interrupted prune, or an empty one.
-func (w *Writer) readPlan(ctx context.Context) (plan, error) {
-	b, err := w.st.Read(ctx, planName, 0, -1)
-	if errors.Is(err, ErrMissing) {
-		return plan{}, nil
-	}
-	if err != nil {
-		return plan{}, err
-	}
-	var todo plan
-	if err := json.Unmarshal(b, &todo); err != nil || todo.Version > Version {
-		return plan{}, fmt.Errorf("%w: cannot read the plan of an interrupted prune; remove the file %s and prune again",
-			ErrDamaged, planName)
-	}
-	return todo, nil
+// pruner is one run of Prune.
+type pruner struct {
+	w             *Writer
+	survey        *survey
+	todo          plan
+	keepsVersions bool
+
+	tails        map[ID][]entry // of the intact packs that the index is to name
+	isNew        map[ID]bool    // the packs that this run has written
+	replaced     []*packUse     // their live objects are copied, and they are not removed yet
+	lacksIndex   bool           // the index was removed to make room
+	wasFull      bool           // so the replaced packs go in this run
+	removedBytes int64
+	result       Pruned
 }
 
-// liveObjects returns the objects that the retained snapshots need.
-func (w *Writer) liveObjects(ctx context.Context, leave []string) (map[object]bool, error) {
-	snaps, bad, err := w.Snapshots(ctx)
-	if err != nil {
-		return nil, err
+// removeUnneeded removes the snapshots, and the packs without a live object. It needs no free space.
+func (p *pruner) removeUnneeded(ctx context.Context, leave []*Snapshot) error {
+	// Only the leaving snapshots show which packs are tolerable, so that is recorded first.
+	recordErr := p.w.writePackNames(ctx, unusedName, p.todo.tolerable)
+	if recordErr != nil && !p.lacksRoom(recordErr) {
+		return recordErr
 	}
-	for name, err := range bad {
-		if !slices.Contains(leave, name) {
-			return nil, fmt.Errorf("cannot prune because %s is unreadable (%w); remove that file if you do not need the snapshot",
-				name, err)
-		}
-	}
-	snaps = slices.DeleteFunc(snaps, func(s *Snapshot) bool { return slices.Contains(leave, s.Name) })
-	live := map[object]bool{}
-	keep := func(k Kind, id ID, _ bool) { live[object{k, id}] = true }
-	for _, s := range snaps {
-		if err := w.forEachNeeded(ctx, s, keep); err != nil {
-			return nil, fmt.Errorf("cannot determine which data %s needs (%w); remove that file if you do not need the snapshot",
-				s.Name, err)
-		}
-		if next := nextSnapshot(snaps, s); next != nil {
-			w.forEachLogObject(next, keep)
-		}
-	}
-	return live, nil
-}
-
-// repackLive copies live objects out of packs that hold dead ones. It removes only packs
-// from which it copied nothing: some S3 servers answer before a write is on disk,
-// so a replaced pack stays until the next sweep has read the copies back.
-func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned, reportProgress func(done, all int)) error {
-	if err := w.chooseCopies(ctx, live); err != nil {
+	if err := p.w.removeIfPresent(ctx, planName); err != nil {
 		return err
 	}
-	leaving, err := w.findLeavingPacks(ctx, live, p)
-	if err != nil {
-		return err
-	}
-	if len(leaving) == 0 {
-		return nil
-	}
-
-	r, err := w.rewritePacks(ctx, leaving, live, reportProgress)
-	if err != nil {
-		return err
-	}
-	p.Rewritten += len(r.replaced)
-
-	var removedBytes int64
-	for _, id := range r.unneeded {
-		removedBytes += w.sizes[id]
-		delete(w.sizes, id)
-	}
-	if err := w.rewriteIndex(ctx); err != nil {
-		return err
-	}
-	for _, id := range r.unneeded {
-		if err := w.st.Remove(ctx, packFolder+"/"+id.String()); err != nil {
+	for _, s := range leave {
+		if err := p.w.st.Remove(ctx, s.Name); err != nil {
 			return err
 		}
-		p.Packs++
-	}
-	p.Bytes = max(0, removedBytes-r.copiedBytes)
-	if err := w.writeReplaced(ctx, r.replaced); err != nil {
-		return err
-	}
-	return w.loadIndex(ctx)
-}
-
-// rewrite is the result of rewritePacks.
-type rewrite struct {
-	replaced    []ID // the packs whose live objects were copied
-	unneeded    []ID // the packs that had no live object
-	copiedBytes int64
-}
-
-// rewritePacks copies the live objects of the leaving packs into new packs, and writes those.
-//
-// A pack is named after its content. After an interrupted prune, a new pack can therefore have the
-// name of a leaving one. Such a pack stays, and is in neither list of the result.
-func (w *Writer) rewritePacks(
-	ctx context.Context, leaving []ID, live map[object]bool, reportProgress func(done, all int),
-) (rewrite, error) {
-	firstNew := len(w.packs)
-	isNew := func(id ID) bool { return slices.Contains(w.packs[firstNew:], id) }
-
-	var r rewrite
-	for i, id := range leaving {
-		if isNew(id) {
-			continue
-		}
-		entries, err := w.readTail(ctx, id)
-		if err != nil {
-			return rewrite{}, err
-		}
-		objects, size, err := w.copyLiveObjects(ctx, id, entries, live)
-		if err != nil {
-			return rewrite{}, err
-		}
-		r.copiedBytes += size
-		if objects > 0 {
-			r.replaced = append(r.replaced, id)
-		} else {
-			r.unneeded = append(r.unneeded, id)
-		}
-		reportProgress(i+1, len(leaving))
-	}
-	if err := w.Flush(ctx); err != nil {
-		return rewrite{}, err
-	}
-	r.replaced = slices.DeleteFunc(r.replaced, isNew)
-	r.unneeded = slices.DeleteFunc(r.unneeded, isNew)
-	return r, nil
-}
-
-// findLeavingPacks returns the packs that are empty or hold a dead object, ascending. It adds the
-// dead objects to p.
-func (w *Writer) findLeavingPacks(ctx context.Context, live map[object]bool, p *Pruned) ([]ID, error) {
-	var leaving []ID
-	for id := range w.sizes {
-		entries, err := w.readTail(ctx, id)
-		if errors.Is(err, ErrDamaged) {
-			continue // Verify reports it; its intact objects may be needed
-		}
-		if err != nil {
-			return nil, err
-		}
-		dead := 0
-		for _, e := range entries {
-			k := object{e.kind, e.id}
-			if !live[k] || w.isIndexedElsewhere(k, id) {
-				dead++
-			}
-		}
-		if dead > 0 || len(entries) == 0 {
-			leaving = append(leaving, id)
-			p.Objects += dead
-		}
-	}
-	slices.SortFunc(leaving, compareIDs)
-	return leaving, nil
-}
-
-// copyLiveObjects puts the live objects among the entries of a pack into the pack being filled.
-// It returns their number and their bytes.
-func (w *Writer) copyLiveObjects(
-	ctx context.Context, pack ID, entries []entry, live map[object]bool,
-) (objects int, size int64, err error) {
-	for _, e := range entries {
-		k := object{e.kind, e.id}
-		if !live[k] || w.isIndexedElsewhere(k, pack) {
-			continue
-		}
-		b, err := w.Get(ctx, k.kind, k.id)
-		if errors.Is(err, ErrDamaged) {
-			return 0, 0, fmt.Errorf("%w; run altmail backup verify --read-data --repair, then pull again", err)
-		}
-		if err != nil {
-			return 0, 0, fmt.Errorf("pack %s: %w", pack, err)
-		}
-		delete(w.objects, k)
-		if err := w.Put(ctx, k.kind, k.id, b); err != nil {
-			return 0, 0, err
-		}
-		objects++
-		size += int64(len(b))
-	}
-	return objects, size, nil
-}
-
-// writeReplaced writes the file that lists the replaced packs, or removes it if there are none.
-func (w *Writer) writeReplaced(ctx context.Context, packs []ID) error {
-	if len(packs) == 0 {
-		return w.st.Remove(ctx, replacedName)
-	}
-	var list []byte
-	for _, id := range packs {
-		list = fmt.Appendln(list, id)
-	}
-	return writeChecked(ctx, w.st, replacedName, false, list)
-}
-
-// rankPacks returns the numbers of the packs that are there, the replaced ones last.
-func (w *Writer) rankPacks(ctx context.Context) ([]int, error) {
-	list, err := w.st.Read(ctx, replacedName, 0, -1)
-	if err != nil && !errors.Is(err, ErrMissing) {
-		return nil, err
-	}
-	isReplaced := map[string]bool{}
-	for name := range bytes.FieldsSeq(list) {
-		isReplaced[string(name)] = true
-	}
-	var current, replaced []int
-	for n, id := range w.packs {
-		if _, there := w.sizes[id]; !there {
-			continue
-		}
-		if isReplaced[id.String()] {
-			replaced = append(replaced, n)
-		} else {
-			current = append(current, n)
-		}
-	}
-	return append(current, replaced...), nil
-}
-
-// chooseCopies decides which copy stays of each live object that is in several
-// packs: one that reads back intact, if possible not in a replaced pack.
-func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
-	order, err := w.rankPacks(ctx)
-	if err != nil {
-		return err
-	}
-	undecided, holders, err := w.findDuplicates(ctx, order, live)
-	if err != nil {
-		return err
+		p.result.Snapshots++
 	}
 
-	var unreadErr error
-	for _, number := range order {
-		if !holders[w.packs[number]] {
-			continue
-		}
-		err := w.chooseIntactCopies(ctx, number, undecided)
-		if errors.Is(err, ErrDamaged) {
-			unreadErr = err
-			continue
+	for _, pack := range p.todo.remove {
+		delete(p.tails, pack.pack)
+	}
+	if len(p.todo.remove) > 0 || len(p.w.Bad) > 0 {
+		err := p.writeWholeIndex(ctx)
+		if p.lacksRoom(err) {
+			err = p.dropIndex(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if len(undecided) > 0 {
-		return unreadErr // the only good copy may be in the pack that was not read
+	if err := p.removePacks(ctx, p.todo.remove); err != nil {
+		return err
+	}
+	if recordErr != nil {
+		return p.w.writePackNames(ctx, unusedName, p.todo.tolerable)
 	}
 	return nil
 }
 
-// findDuplicates returns the live objects that are in more than one of the numbered packs, and the
-// packs that hold them.
-func (w *Writer) findDuplicates(
-	ctx context.Context, numbers []int, live map[object]bool,
-) (duplicates map[object]bool, holders map[ID]bool, err error) {
-	duplicates = map[object]bool{}
-	holders = map[ID]bool{}
-	for _, number := range numbers {
-		pack := w.packs[number]
-		entries, err := w.readTail(ctx, pack)
-		if err != nil && !errors.Is(err, ErrDamaged) {
-			return nil, nil, err
-		}
-		for _, e := range entries {
-			k := object{e.kind, e.id}
-			if !live[k] || !w.isIndexedElsewhere(k, pack) {
-				continue
-			}
-			indexed := w.objects[k].pack
-			if indexed == pendingPack {
-				continue
-			}
-			duplicates[k] = true
-			holders[pack] = true
-			holders[w.packs[indexed]] = true
-		}
-	}
-	return duplicates, holders, nil
+// lacksRoom reports whether a write may succeed once files are removed.
+func (p *pruner) lacksRoom(err error) bool {
+	return !p.keepsVersions && (errors.Is(err, ErrFull) || errors.Is(err, ErrNotStored))
 }
 
-// chooseIntactCopies points the index at the intact copies that one pack has of undecided objects,
-// and removes those from undecided. It returns ErrDamaged if the pack has copies but cannot be read.
-func (w *Writer) chooseIntactCopies(ctx context.Context, number int, undecided map[object]bool) error {
-	pack := w.packs[number]
-	entries, err := w.readTail(ctx, pack)
-	if err != nil && !errors.Is(err, ErrDamaged) {
+// writeWholeIndex replaces the index by one of the packs that stay.
+func (p *pruner) writeWholeIndex(ctx context.Context) error {
+	var packs []packIndex
+	for _, id := range slices.SortedFunc(maps.Keys(p.tails), compareIDs) {
+		packs = append(packs, packIndex{id, p.tails[id]})
+	}
+	return p.w.replaceIndex(ctx, append(packs, p.survey.damaged...))
+}
+
+// dropIndex removes the index, so that packs can be removed without room for a new one. Readers
+// use the tails of the packs meanwhile, so only the damaged packs stay indexed.
+func (p *pruner) dropIndex(ctx context.Context) error {
+	p.lacksIndex = true
+	return p.w.replaceIndex(ctx, p.survey.damaged)
+}
+
+// removePacks removes packs that no index file names.
+func (p *pruner) removePacks(ctx context.Context, packs []*packUse) error {
+	var names []string
+	for _, pack := range packs {
+		names = append(names, packName(pack.pack))
+		p.removedBytes += p.w.sizes[pack.pack]
+		p.result.Packs++
+		delete(p.w.sizes, pack.pack)
+		delete(p.tails, pack.pack)
+	}
+	return p.w.removeFiles(ctx, names)
+}
+
+// retryWithRoom calls write. If the storage says that it is full, it removes the replaced packs
+// early and calls write again. A storage that loses writes silently is not trusted so far.
+func (p *pruner) retryWithRoom(ctx context.Context, write func() error) error {
+	err := write()
+	if !errors.Is(err, ErrFull) || p.keepsVersions || len(p.replaced) == 0 {
 		return err
 	}
-	entries = slices.DeleteFunc(entries, func(e entry) bool { return !undecided[object{e.kind, e.id}] })
-	if len(entries) == 0 {
-		return nil
+	p.wasFull = true
+	if err := p.removeReplaced(ctx); err != nil {
+		return err
 	}
-	data, err := w.st.Read(ctx, packFolder+"/"+pack.String(), 0, w.sizes[pack])
+	return write()
+}
+
+// removeReplaced removes the packs that this prune has replaced so far.
+func (p *pruner) removeReplaced(ctx context.Context) error {
+	if err := p.dropIndex(ctx); err != nil {
+		return err
+	}
+	packs := p.replaced
+	p.replaced = nil
+	return p.removePacks(ctx, packs)
+}
+
+// repackAll replaces the packs of the plan. Each batch fits into one new pack. If the storage has no
+// room for that, the batches get smaller, down to the live objects of a single old pack.
+func (p *pruner) repackAll(ctx context.Context, reportProgress func(done, all int)) error {
+	packs := p.todo.repack
+	limit := int64(packSize)
+	for start := 0; start < len(packs); {
+		size := packs[start].liveBytes
+		end := start + 1
+		for end < len(packs) && size+packs[end].liveBytes <= limit {
+			size += packs[end].liveBytes
+			end++
+		}
+		err := p.repackBatch(ctx, packs[start:end])
+		if errors.Is(err, ErrFull) && !p.keepsVersions && end-start > 1 {
+			p.wasFull = true
+			limit = size/2 - 1
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		reportProgress(end, len(packs))
+		start = end
+	}
+	if p.wasFull {
+		return p.removeReplaced(ctx) // the next pull needs the room
+	}
+	return nil
+}
+
+// parallelPacks is how many packs a prune downloads at once.
+const parallelPacks = 4
+
+// storedObject is an object with its bytes.
+type storedObject struct {
+	entry
+	data []byte
+}
+
+// repackBatch copies the live objects of some packs. Bodies and metadata get separate packs,
+// because metadata is rewritten much more often.
+func (p *pruner) repackBatch(ctx context.Context, batch []*packUse) error {
+	objects := make([][]storedObject, len(batch))
+	readers, readCtx := errgroup.WithContext(ctx)
+	readers.SetLimit(parallelPacks)
+	for i, pack := range batch {
+		readers.Go(func() (err error) {
+			objects[i], err = p.readLiveObjects(readCtx, pack)
+			return err
+		})
+	}
+	err := readers.Wait()
+	if errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("%w; run altmail backup verify --read-data --repair, then pull again", err)
+	}
 	if err != nil {
 		return err
 	}
-	for _, e := range entries {
-		if sha256.Sum256(data[e.off:][:e.size]) != e.sum {
-			continue
+
+	var bodies, metadata []storedObject
+	for _, o := range slices.Concat(objects...) {
+		if o.kind == KindBody {
+			bodies = append(bodies, o)
+		} else {
+			metadata = append(metadata, o)
 		}
-		k := object{e.kind, e.id}
-		w.objects[k] = loc{uint32(number), e.off, e.size, e.sum}
-		delete(undecided, k)
+	}
+	if err := p.writeObjects(ctx, metadata); err != nil {
+		return err
+	}
+	if err := p.writeObjects(ctx, bodies); err != nil {
+		return err
+	}
+	for _, pack := range batch {
+		// A pack is named after its content, so a new one can have repaired a damaged one.
+		if !p.isNew[pack.pack] {
+			p.replaced = append(p.replaced, pack)
+		}
 	}
 	return nil
 }
 
-// isIndexedElsewhere reports whether the index takes an object from another pack than
-// this one, which then holds a copy nobody reads.
-func (w *Writer) isIndexedElsewhere(k object, pack ID) bool {
-	l, ok := w.objects[k]
-	return ok && (l.pack == pendingPack || w.packs[l.pack] != pack)
+// readLiveObjects reads and verifies the live objects of a pack, with one request.
+func (p *pruner) readLiveObjects(ctx context.Context, pack *packUse) ([]storedObject, error) {
+	live := slices.DeleteFunc(slices.Clone(pack.entries), func(e entry) bool { return p.survey.live[e.object()] != pack })
+	if len(live) == 0 {
+		return nil, nil // a larger batch has copied them before it ran out of room
+	}
+	start := live[0].off
+	span, err := p.w.st.Read(ctx, packName(pack.pack), int64(start), objectsEnd(live)-int64(start))
+	if err != nil {
+		return nil, err
+	}
+	var objects []storedObject
+	for _, e := range live {
+		data := span[e.off-start:][:e.size]
+		if sha256.Sum256(data) != e.sum {
+			return nil, fmt.Errorf("%w: object %s in pack %s", ErrDamaged, e.id, pack.pack)
+		}
+		objects = append(objects, storedObject{e, bytes.Clone(data)})
+	}
+	return objects, nil
+}
+
+// writeObjects writes a pack of the objects, if there are any.
+func (p *pruner) writeObjects(ctx context.Context, objects []storedObject) error {
+	if len(objects) == 0 {
+		return nil
+	}
+	for _, o := range objects {
+		p.w.appendObject(o.object(), o.sum, o.data)
+	}
+	if err := p.retryWithRoom(ctx, func() error { return p.w.writePack(ctx) }); err != nil {
+		p.w.clearPack()
+		return err
+	}
+	written := &packUse{packIndex: p.w.loose[len(p.w.loose)-1]}
+	for _, o := range objects {
+		p.survey.live[o.object()] = written
+	}
+	p.isNew[written.pack] = true
+	p.tails[written.pack] = written.entries
+	p.survey.damaged = slices.DeleteFunc(p.survey.damaged, func(d packIndex) bool { return d.pack == written.pack })
+	return nil
+}
+
+// recordNewPacks lists the replaced packs for the next prune, and completes the index.
+func (p *pruner) recordNewPacks(ctx context.Context) error {
+	if err := p.w.writePackNames(ctx, replacedName, p.replaced); err != nil {
+		return err
+	}
+	if p.lacksIndex {
+		return p.writeWholeIndex(ctx)
+	}
+	return p.w.updateIndex(ctx)
+}
+
+// buildResult returns the figures of a finished prune.
+func (p *pruner) buildResult() Pruned {
+	result := p.result
+	result.Rewritten = len(p.replaced)
+	result.Written = p.w.written
+	result.Unused = p.todo.unused
+	result.Damaged = len(p.survey.damaged)
+	for _, pack := range slices.Concat(p.todo.remove, p.todo.repack) {
+		result.Objects += pack.deadObjects
+	}
+	if p.keepsVersions {
+		result.Retained = p.removedBytes
+		return result
+	}
+	freed := p.removedBytes
+	for _, pack := range p.todo.repack {
+		freed -= pack.liveBytes
+	}
+	result.Bytes = max(0, freed)
+	return result
 }

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -43,7 +44,7 @@ func TestReadWhilePruned(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 2 {
-		p, err := w.Prune(ctx, snaps[i:i+1], func(int, int) {})
+		p, err := w.Prune(ctx, snaps[i:i+1], 0, func(int, int) {})
 		if err != nil || p.Rewritten == 0 {
 			t.Fatalf("%+v: %v", p, err)
 		}
@@ -75,12 +76,12 @@ type busy struct {
 	Storage
 	folder string
 	do     func()
+	once   sync.Once
 }
 
 func (b *busy) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
-	if do := b.do; do != nil && strings.HasPrefix(name, b.folder+"/") {
-		b.do = nil
-		do()
+	if strings.HasPrefix(name, b.folder+"/") {
+		b.once.Do(b.do)
 	}
 	return b.Storage.Read(ctx, name, off, n)
 }
@@ -109,7 +110,7 @@ func TestOpenWhilePruned(t *testing.T) {
 				snaps = append(snaps, s)
 			}
 			r, err := Open(ctx, &busy{Storage: st, folder: folder, do: func() {
-				if _, err := w.Prune(ctx, snaps[:1], func(int, int) {}); err != nil {
+				if _, err := w.Prune(ctx, snaps[:1], 0, func(int, int) {}); err != nil {
 					t.Error(err)
 				}
 				mustPrune(t, w)
@@ -163,7 +164,7 @@ func TestPruneAgain(t *testing.T) {
 		}
 		all, _, err := w.Snapshots(ctx)
 		if err == nil {
-			_, err = w.Prune(ctx, all[:len(all)-1], func(int, int) {})
+			_, err = w.Prune(ctx, all[:len(all)-1], 0, func(int, int) {})
 		}
 		return errors.Join(err, w.Close())
 	}
@@ -206,7 +207,7 @@ func TestPruneFirst(t *testing.T) {
 	if err := errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx)); err != nil {
 		t.Fatal(err)
 	}
-	p, err := w.Prune(ctx, nil, func(int, int) {})
+	p, err := w.Prune(ctx, nil, 0, func(int, int) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -261,7 +262,7 @@ func noError(t *testing.T, err error) {
 
 func mustPrune(t *testing.T, w *Writer, leave ...*Snapshot) {
 	t.Helper()
-	_, err := w.Prune(t.Context(), leave, func(int, int) {})
+	_, err := w.Prune(t.Context(), leave, 0, func(int, int) {})
 	noError(t, err)
 }
 

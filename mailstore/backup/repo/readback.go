@@ -53,9 +53,6 @@ func compareFile(ctx context.Context, st Storage, name string, parts [][]byte) e
 
 var errDiffers = errors.New("its content differs")
 
-// parallelReads is how many packs checkPacks reads at once.
-const parallelReads = 8
-
 // checkPacks forgets the objects of unreadable packs, so that they are fetched again.
 // It reads the end of every pack, and all of a pack that no index names, because its
 // writer may have died before reading it back. It removes nothing.
@@ -66,7 +63,7 @@ func (w *Writer) checkPacks(ctx context.Context) error {
 	}
 	var mu sync.Mutex
 	var work errgroup.Group
-	work.SetLimit(parallelReads)
+	work.SetLimit(ParallelRequests)
 	w.unreadable = map[ID]error{}
 	for _, id := range w.packs {
 		work.Go(func() error {
@@ -91,7 +88,7 @@ func (w *Writer) checkPack(ctx context.Context, id ID, all bool) error {
 	if all {
 		return w.readPack(ctx, id, w.sizes[id])
 	}
-	end, err := w.st.Read(ctx, packFolder+"/"+id.String(), w.sizes[id]-tailLen, tailLen)
+	end, err := w.st.Read(ctx, packName(id), w.sizes[id]-tailLen, tailLen)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,10 @@ func (r *Repo) Reading(ctx context.Context, now time.Time, snaps ...*Snapshot) (
 	done = func() error {
 		var errs []error
 		for _, m := range marks {
-			errs = append(errs, r.st.Remove(context.WithoutCancel(ctx), m))
+			err := r.st.Remove(context.WithoutCancel(ctx), m)
+			if !errors.Is(err, ErrDenied) { // the mark then expires
+				errs = append(errs, err)
+			}
 		}
 		return errors.Join(errs...)
 	}

@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -21,13 +22,14 @@ type Repo struct {
 	st  Storage
 	cfg config
 
-	packs      []ID           // by number
-	sizes      map[ID]int64   // of the packs that are there
-	objects    map[object]loc // where each is
-	selected   *selection     // with ByGroup, it has the bodies in place of objects
-	indexes    []ID           // index files that were read
-	loose      []packIndex    // packs that no index file names
-	unreadable map[ID]error   // packs whose objects a pull treats as missing, and why
+	packs      []ID             // by number
+	sizes      map[ID]int64     // of the packs that are there
+	objects    map[object]loc   // where each is
+	copies     map[object][]loc // where else, for those that several packs have
+	selected   *selection       // with ByGroup, it has the bodies in place of objects
+	indexes    []ID             // index files that were read
+	loose      []packIndex      // packs that no index file names
+	unreadable map[ID]error     // packs whose objects a pull treats as missing, and why
 	// Bad are files that could not be read when it was opened, and why.
 	Bad map[string]error
 
@@ -148,7 +150,7 @@ func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (who
 	known := map[ID]bool{}
 	for id, err := range r.unreadable {
 		known[id] = true
-		r.Bad[packFolder+"/"+id.String()] = err
+		r.Bad[packName(id)] = err
 	}
 
 	allIndexes, err := r.addIndexFiles(ctx, indexes, known, failed)
@@ -167,6 +169,7 @@ func (r *Repo) clearIndex() {
 	r.packs = nil
 	r.sizes = map[ID]int64{}
 	r.objects = map[object]loc{}
+	r.copies = map[object][]loc{}
 	r.indexes = nil
 	r.loose = nil
 	r.Bad = map[string]error{}
@@ -183,12 +186,18 @@ func (r *Repo) addIndexFiles(
 	ctx context.Context, files []File, known map[ID]bool, failed map[string]error,
 ) (whole bool, err error) {
 	whole = true
-	for _, f := range files {
+	readSmall := func(f File) ([]byte, error) {
+		if f.Size >= largeIndex {
+			return nil, nil
+		}
+		return r.st.Read(ctx, indexFolder+"/"+f.Name, 0, -1)
+	}
+	err = readConcurrently(ctx, files, readSmall, func(f File, content []byte, readErr error) error {
 		name := indexFolder + "/" + f.Name
 		id, err := parseID(f.Name)
 		if err != nil {
 			r.Bad[name] = err
-			continue
+			return nil
 		}
 		used := false
 		addPack := func(p packIndex) {
@@ -198,27 +207,28 @@ func (r *Repo) addIndexFiles(
 				r.addIndexedPack(p)
 			}
 		}
-		err, failedBefore := failed[name]
-		if !failedBefore {
-			err = r.readIndex(ctx, id, f.Size, addPack)
+		err = cmp.Or(failed[name], readErr)
+		if err == nil {
+			err = r.parseIndexFile(ctx, id, f.Size, content, addPack)
 		}
 		if ctx.Err() != nil {
-			return false, ctx.Err()
+			return ctx.Err()
 		}
 		if err != nil && used {
 			failed[name] = err
 		}
 		if errors.Is(err, ErrMissing) {
 			whole = false // another has taken its place since
-			continue
+			return nil
 		}
 		if err != nil {
 			r.Bad[name] = err // what it says is in the packs too
-			continue
+			return nil
 		}
 		r.indexes = append(r.indexes, id)
-	}
-	return whole, nil
+		return nil
+	})
+	return whole, err
 }
 
 func compareIDs(a, b ID) int { return bytes.Compare(a[:], b[:]) }
@@ -227,43 +237,38 @@ func compareIDs(a, b ID) int { return bytes.Compare(a[:], b[:]) }
 // them still existed.
 func (r *Repo) addLoosePacks(ctx context.Context, known map[ID]bool) (whole bool, err error) {
 	whole = true
-	for _, id := range slices.SortedFunc(maps.Keys(r.sizes), compareIDs) {
-		if known[id] {
-			continue
-		}
-		es, err := r.readTail(ctx, id)
-		if ctx.Err() != nil {
-			return false, ctx.Err()
-		}
+	unknown := slices.DeleteFunc(r.listPacks(), func(id ID) bool { return known[id] })
+	readTail := func(id ID) ([]entry, error) { return r.readTail(ctx, id) }
+	err = readConcurrently(ctx, unknown, readTail, func(id ID, es []entry, err error) error {
 		if errors.Is(err, ErrMissing) {
 			delete(r.sizes, id) // a prune has removed it since
 			whole = false
-			continue
+			return nil
 		}
 		if errors.Is(err, ErrNoAnswer) {
-			return false, err // its objects would count as lost
+			return err // its objects would count as lost
 		}
 		if err != nil {
-			r.Bad[packFolder+"/"+id.String()] = err
-			continue
+			r.Bad[packName(id)] = err
+			return nil
 		}
 		p := packIndex{id, es}
 		r.loose = append(r.loose, p)
 		r.addPack(p)
-	}
-	return whole, nil
+		return nil
+	})
+	return whole, err
 }
 
-// readIndex calls fn for the packs of an index file. It reads a large file in pieces, and may then
-// fail after calling fn.
-func (r *Repo) readIndex(ctx context.Context, id ID, size int64, fn func(packIndex)) error {
-	name := indexFolder + "/" + id.String()
+// listPacks returns the packs that are there, ascending.
+func (r *Repo) listPacks() []ID { return slices.SortedFunc(maps.Keys(r.sizes), compareIDs) }
+
+// parseIndexFile calls fn for the packs of an index file. The caller has read the content of a small
+// file. A large one is read in pieces, and the call may then fail after calling fn.
+func (r *Repo) parseIndexFile(ctx context.Context, id ID, size int64, content []byte, fn func(packIndex)) error {
+	name := indexName(id)
 	if size < largeIndex {
-		b, err := r.st.Read(ctx, name, 0, -1)
-		if err != nil {
-			return err
-		}
-		ps, err := decodeIndex(id, b)
+		ps, err := decodeIndex(id, content)
 		if err != nil {
 			return err
 		}
@@ -287,7 +292,7 @@ func (r *Repo) readIndex(ctx context.Context, id ID, size int64, fn func(packInd
 // addIndexedPack adds a pack if its file has the right size. Otherwise its objects count as
 // missing and are fetched again.
 func (r *Repo) addIndexedPack(p packIndex) {
-	name := packFolder + "/" + p.pack.String()
+	name := packName(p.pack)
 	size, there := r.sizes[p.pack]
 	want := objectsEnd(p.entries) + int64(len(packTail(p.entries)))
 	switch {
@@ -301,7 +306,7 @@ func (r *Repo) addIndexedPack(p packIndex) {
 }
 
 func (r *Repo) readTail(ctx context.Context, id ID) ([]entry, error) {
-	name := packFolder + "/" + id.String()
+	name := packName(id)
 	size := r.sizes[id]
 	if size < int64(len(packMagic))+tailLen {
 		return nil, fmt.Errorf("%w: too short", ErrDamaged)
@@ -335,9 +340,11 @@ func (r *Repo) addPack(p packIndex) {
 	r.packs = append(r.packs, p.pack)
 	for i := range p.entries {
 		e := &p.entries[i]
-		k := object{e.kind, e.id}
-		if _, have := r.locateObject(k); !have {
-			r.setLocation(k, loc{n, e.off, e.size, e.sum})
+		k, at := e.object(), loc{n, e.off, e.size, e.sum}
+		if _, have := r.locateObject(k); have {
+			r.copies[k] = append(r.copies[k], at)
+		} else {
+			r.setLocation(k, at)
 		}
 	}
 }
@@ -352,31 +359,6 @@ func (r *Repo) Has(k Kind, id ID) bool {
 func (r *Repo) Size(k Kind, id ID) (int64, bool) {
 	l, ok := r.locateObject(object{k, id})
 	return int64(l.size), ok
-}
-
-// Get reads and verifies an object. It returns ErrMissing if the object is absent and
-// ErrDamaged if its bytes have changed.
-func (r *Repo) Get(ctx context.Context, k Kind, id ID) ([]byte, error) {
-	l, ok := r.locateObject(object{k, id})
-	if !ok {
-		return nil, fmt.Errorf("%w: object %s", ErrMissing, id)
-	}
-	b, err := r.st.Read(ctx, packFolder+"/"+r.packs[l.pack].String(), int64(l.off), int64(l.size))
-	if errors.Is(err, ErrMissing) {
-		// A prune may have written it elsewhere since this was opened.
-		now, nerr := r.reopenIfPruned(ctx, r.packs[l.pack])
-		if nerr != nil || now == nil {
-			return nil, errors.Join(err, nerr)
-		}
-		return now.Get(ctx, k, id)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if sha256.Sum256(b) != l.sum {
-		return nil, fmt.Errorf("%w: object %s in pack %s", ErrDamaged, id, r.packs[l.pack])
-	}
-	return b, nil
 }
 
 // reopenIfPruned returns the current repository if a prune has removed the pack since Open, or
@@ -407,7 +389,7 @@ func (r *Repo) reopenIfPruned(ctx context.Context, pack ID) (*Repo, error) {
 // knowsPack reports whether a pack is here or should be.
 func (r *Repo) knowsPack(pack ID) bool {
 	_, there := r.sizes[pack]
-	_, bad := r.Bad[packFolder+"/"+pack.String()]
+	_, bad := r.Bad[packName(pack)]
 	return there || bad
 }
 
@@ -433,20 +415,23 @@ func (r *Repo) ReadLists(ctx context.Context, lists []byte) ([]Body, ID, error) 
 	}
 	all := make([]Body, 0, size/bodyLen)
 	sum := sha256.New()
-	for _, id := range IDs(lists) {
-		b, err := r.Get(ctx, KindList, id)
-		if err != nil {
-			return nil, ID{}, err
+	err := r.GetEach(ctx, KindList, IDs(lists), func(f Fetched) error {
+		if f.Lost != nil {
+			return f.Lost
 		}
-		piece, err := DecodeBodies(b)
+		piece, err := DecodeBodies(f.Data)
 		if err != nil {
-			return nil, ID{}, err
+			return err
 		}
 		if len(all) > 0 && len(piece) > 0 && bytes.Compare(all[len(all)-1].ID[:], piece[0].ID[:]) >= 0 {
-			return nil, ID{}, fmt.Errorf("%w: invalid list of bodies", ErrDamaged)
+			return fmt.Errorf("%w: invalid list of bodies", ErrDamaged)
 		}
-		sum.Write(b)
+		sum.Write(f.Data)
 		all = append(all, piece...)
+		return nil
+	})
+	if err != nil {
+		return nil, ID{}, err
 	}
 	return all, ID(sum.Sum(nil)), nil
 }

@@ -68,6 +68,21 @@ func (r *Repo) locateObject(k object) (loc, bool) {
 	return loc{}, false
 }
 
+// forEachLocation calls fn for each object that locateObject finds.
+func (r *Repo) forEachLocation(fn func(object, loc)) {
+	for o, at := range r.objects {
+		fn(o, at)
+	}
+	if r.selected == nil {
+		return
+	}
+	for _, b := range r.selected.bodies {
+		if b.off != 0 {
+			fn(object{KindBody, b.id}, loc{b.pack, b.off, b.size, b.id})
+		}
+	}
+}
+
 // setLocation records where an object is, unless it is a body that is not selected.
 func (r *Repo) setLocation(k object, l loc) {
 	if r.selected == nil || k.kind != KindBody {

@@ -71,7 +71,7 @@ func TestPruneByGroup(t *testing.T) {
 	w, err = NewWriter(ctx, st, "", ByGroup)
 	noError(t, err)
 	defer w.Close()
-	if p, err := w.Prune(ctx, nil, func(int, int) {}); err != nil || p.Objects > 0 {
+	if p, err := w.Prune(ctx, nil, 0, func(int, int) {}); err != nil || p.Objects > 0 {
 		t.Fatalf("pruned %+v: %v", p, err)
 	}
 	r, err := Open(ctx, st, ByGroup)

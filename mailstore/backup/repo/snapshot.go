@@ -243,24 +243,25 @@ func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]e
 		return nil, nil, err
 	}
 	bad = map[string]error{}
-	for _, f := range files {
-		name := snapshotFolder + "/" + f.Name
+	read := func(f File) (*Snapshot, error) {
 		if f.Size > maxSnapshot {
-			bad[name] = fmt.Errorf("%w: too large", ErrDamaged)
-			continue
+			return nil, fmt.Errorf("%w: too large", ErrDamaged)
 		}
-		s, err := r.readSnapshot(ctx, name)
-		if errors.Is(err, ErrMissing) {
-			continue // it was removed meanwhile
+		return r.readSnapshot(ctx, snapshotFolder+"/"+f.Name)
+	}
+	err = readConcurrently(ctx, files, read, func(f File, s *Snapshot, err error) error {
+		switch {
+		case errors.Is(err, ErrMissing):
+			// It was removed meanwhile.
+		case err != nil:
+			bad[snapshotFolder+"/"+f.Name] = err
+		default:
+			out = append(out, s)
 		}
-		if err != nil {
-			if ctx.Err() != nil {
-				return nil, nil, err
-			}
-			bad[name] = err
-			continue
-		}
-		out = append(out, s)
+		return nil
+	})
+	if err != nil {
+		return nil, nil, err
 	}
 	slices.SortFunc(out, compareSnapshots)
 	return out, bad, nil

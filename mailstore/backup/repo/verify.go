@@ -82,24 +82,23 @@ func (r *Repo) verifyPacks(
 	for _, size := range r.sizes {
 		all += size
 	}
-	for id, size := range r.sizes {
-		v.Packs++
-		name := packFolder + "/" + id.String()
-		var err error
+	check := func(id ID) (bytesRead int64, err error) {
 		if data {
-			err = r.readPack(ctx, id, size)
-			v.Bytes += size
-		} else if _, known := bad[name]; !known {
+			return r.sizes[id], r.readPack(ctx, id, r.sizes[id])
+		}
+		if r.Bad[packName(id)] == nil {
 			_, err = r.readTail(ctx, id)
 		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
+		return 0, err
+	}
+	err := readConcurrently(ctx, r.listPacks(), check, func(id ID, bytesRead int64, err error) error {
+		v.Packs++
+		v.Bytes += bytesRead
 		if errors.Is(err, ErrMissing) {
 			// A concurrent prune may have moved the objects, which is not damage.
 			now, nerr := r.reopenIfPruned(ctx, id)
 			if nerr != nil {
-				return nil, nerr
+				return nerr
 			}
 			if now != nil {
 				lost[id] = true
@@ -107,28 +106,35 @@ func (r *Repo) verifyPacks(
 			}
 		}
 		if err != nil {
-			bad[name] = err.Error()
+			bad[packName(id)] = err.Error()
 			lost[id] = true
 		}
-		done += size
+		done += r.sizes[id]
 		reportProgress(done, all)
-	}
-	return lost, nil
+		return nil
+	})
+	return lost, err
 }
 
 // countMissing counts the missing objects of each snapshot, one group after the other. It reads
 // the objects that lie in lost packs.
 func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]bool) (map[*Snapshot]int, error) {
-	c := missingCounter{repo: r, lost: lost, missing: map[*Snapshot]int{}}
+	c := missingCounter{repo: r, lost: lost, intact: map[object]bool{}, missing: map[*Snapshot]int{}}
 	groups := map[uint32]bool{}
+	if err := c.readSuspects(ctx); err != nil {
+		return nil, err
+	}
 	for _, s := range snaps {
-		c.countHeadAndLogs(ctx, s, snaps)
+		c.countHeadAndLogs(s, snaps)
 		for _, g := range s.Core.Groups {
 			groups[g.Group] = true
 		}
 	}
 	for group := range groups {
 		if err := r.selectGroup(ctx, snaps, group); err != nil {
+			return nil, err
+		}
+		if err := c.readSuspects(ctx); err != nil {
 			return nil, err
 		}
 		for _, s := range snaps {
@@ -141,14 +147,45 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 // missingCounter counts the objects that snapshots need and the repository cannot supply.
 type missingCounter struct {
 	repo    *Repo
-	lost    map[ID]bool // the packs that cannot be trusted
+	lost    map[ID]bool     // the packs that cannot be trusted
+	intact  map[object]bool // for the objects in those packs, whether they can be read
 	missing map[*Snapshot]int
+}
+
+// readSuspects reads the selected objects that lie in lost packs, unless it has done so before.
+func (c *missingCounter) readSuspects(ctx context.Context) error {
+	if len(c.lost) == 0 {
+		return nil
+	}
+	type source struct {
+		pack uint32
+		kind Kind
+	}
+	suspects := map[source][]ID{}
+	c.repo.forEachLocation(func(o object, at loc) {
+		if _, isKnown := c.intact[o]; !isKnown && c.lost[c.repo.packs[at.pack]] {
+			c.intact[o] = false
+			from := source{at.pack, o.kind}
+			suspects[from] = append(suspects[from], o.id)
+		}
+	})
+	for from, ids := range suspects {
+		err := c.repo.GetEach(ctx, from.kind, ids, func(f Fetched) error {
+			c.intact[object{from.kind, f.ID}] = f.Lost == nil
+			return nil
+		})
+		// If the storage does not supply this pack, its objects count as missing.
+		if err != nil && ctx.Err() != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // countHeadAndLogs checks a snapshot's head. It checks the logs only if the snapshot that they
 // follow is among all.
-func (c *missingCounter) countHeadAndLogs(ctx context.Context, s *Snapshot, all []*Snapshot) {
-	count := func(k Kind, id ID, here bool) { c.countObject(ctx, s, object{k, id}, here) }
+func (c *missingCounter) countHeadAndLogs(s *Snapshot, all []*Snapshot) {
+	count := func(k Kind, id ID, here bool) { c.countObject(s, object{k, id}, here) }
 	count(KindSealed, s.Core.Head, c.repo.Has(KindSealed, s.Core.Head))
 	isPredecessor := func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }
 	if slices.ContainsFunc(all, isPredecessor) {
@@ -158,7 +195,7 @@ func (c *missingCounter) countHeadAndLogs(ctx context.Context, s *Snapshot, all 
 
 // countGroup checks a snapshot's objects of the group that is selected.
 func (c *missingCounter) countGroup(ctx context.Context, s *Snapshot, group uint32) {
-	count := func(k Kind, id ID, here bool) { c.countObject(ctx, s, object{k, id}, here) }
+	count := func(k Kind, id ID, here bool) { c.countObject(s, object{k, id}, here) }
 	for i, part := range s.Parts {
 		if s.Core.Groups[i].Group != group {
 			continue
@@ -173,21 +210,11 @@ func (c *missingCounter) countGroup(ctx context.Context, s *Snapshot, group uint
 }
 
 // countObject counts an object of s if it is not here, or lies in a lost pack and is unreadable.
-func (c *missingCounter) countObject(ctx context.Context, s *Snapshot, o object, here bool) {
-	if !here {
-		c.missing[s]++
-		return
-	}
-	at, _ := c.repo.locateObject(o)
-	if c.lost[c.repo.packs[at.pack]] && !c.repo.readIntactObject(ctx, o.kind, o.id) {
+func (c *missingCounter) countObject(s *Snapshot, o object, here bool) {
+	isIntact, isSuspect := c.intact[o]
+	if !here || (isSuspect && !isIntact) {
 		c.missing[s]++
 	}
-}
-
-// readIntactObject reads one object of a pack that is damaged somewhere.
-func (r *Repo) readIntactObject(ctx context.Context, k Kind, id ID) bool {
-	_, err := r.Get(ctx, k, id)
-	return err == nil
 }
 
 // readPack compares the bytes of a pack with its name.
@@ -195,7 +222,7 @@ func (r *Repo) readPack(ctx context.Context, id ID, size int64) error {
 	const step = 4 << 20
 	h := sha256.New()
 	for off := int64(0); off < size; off += step {
-		b, err := r.st.Read(ctx, packFolder+"/"+id.String(), off, min(step, size-off))
+		b, err := r.st.Read(ctx, packName(id), off, min(step, size-off))
 		if err != nil {
 			return err
 		}

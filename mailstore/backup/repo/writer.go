@@ -1,13 +1,14 @@
 package repo
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Size limits for writing.
@@ -31,6 +32,7 @@ type Writer struct {
 
 	buf     []byte // the objects of the pack being filled
 	entries []entry
+	written int64 // bytes of files
 }
 
 // NewWriter takes the lock of the repository in st and opens it; one that is
@@ -96,15 +98,41 @@ func (w *Writer) Put(ctx context.Context, k Kind, id ID, data []byte) error {
 			return err
 		}
 	}
-	if len(w.buf) == 0 {
-		w.buf = append(w.buf[:0], packMagic...)
-	}
-	w.entries = append(w.entries, entry{k, id, uint32(len(w.buf)), uint32(len(data)), sum})
-	w.buf = append(w.buf, data...)
+	w.appendObject(object{k, id}, sum, data)
 	// Known from now on, so that the same is not asked for twice; readable
 	// after Flush.
 	w.setLocation(object{k, id}, loc{pendingPack, w.entries[len(w.entries)-1].off, uint32(len(data)), sum})
 	return nil
+}
+
+// appendObject adds an object to the pack that is being filled.
+func (w *Writer) appendObject(o object, sum ID, data []byte) {
+	if len(w.buf) == 0 {
+		w.buf = append(w.buf, packMagic...)
+	}
+	w.entries = append(w.entries, entry{o.kind, o.id, uint32(len(w.buf)), uint32(len(data)), sum})
+	w.buf = append(w.buf, data...)
+}
+
+// writeFile is writeChecked, and counts the bytes.
+func (w *Writer) writeFile(ctx context.Context, name string, existed bool, parts ...[]byte) error {
+	if err := writeChecked(ctx, w.st, name, existed, parts...); err != nil {
+		return err
+	}
+	for _, p := range parts {
+		w.written += int64(len(p))
+	}
+	return nil
+}
+
+// removeFiles removes files concurrently.
+func (w *Writer) removeFiles(ctx context.Context, names []string) error {
+	removers, ctx := errgroup.WithContext(ctx)
+	removers.SetLimit(ParallelRequests)
+	for _, name := range names {
+		removers.Go(func() error { return w.st.Remove(ctx, name) })
+	}
+	return removers.Wait()
 }
 
 // pendingPack stands for the pack that is being filled.
@@ -135,7 +163,7 @@ func (w *Writer) writePack(ctx context.Context) error {
 	h.Write(tail)
 	id := ID(h.Sum(nil))
 	_, existed := w.sizes[id]
-	if err := writeChecked(ctx, w.st, packFolder+"/"+id.String(), existed, w.buf, tail); err != nil {
+	if err := w.writeFile(ctx, packName(id), existed, w.buf, tail); err != nil {
 		return err
 	}
 	p := packIndex{id, slices.Clone(w.entries)}
@@ -144,23 +172,20 @@ func (w *Writer) writePack(ctx context.Context) error {
 	}
 	w.sizes[id] = int64(len(w.buf) + len(tail))
 	w.packs = append(w.packs, id)
-	delete(w.Bad, packFolder+"/"+id.String())
+	delete(w.Bad, packName(id))
 	delete(w.unreadable, id)
 	w.loose = append(w.loose, p)
-	w.buf, w.entries = w.buf[:0], w.entries[:0]
+	w.clearPack()
 	return nil
 }
 
+// clearPack empties the pack that is being filled.
+func (w *Writer) clearPack() { w.buf, w.entries = w.buf[:0], w.entries[:0] }
+
 // updateIndex writes an index file for the unindexed packs, and merges the index files when
-// there are many, or when readers must prefer new copies to those in unreadable packs.
+// there are many.
 func (w *Writer) updateIndex(ctx context.Context) error {
-	many := len(w.indexes) >= maxIndexes
-	cannotMerge := many && len(w.Bad) > 0
-	hasNewCopies := len(w.unreadable) > 0 && len(w.loose) > 0
-	if cannotMerge || hasNewCopies {
-		return w.rewriteIndex(ctx)
-	}
-	if many {
+	if len(w.indexes) >= maxIndexes {
 		if err := w.mergeSmallIndexes(ctx); err != nil {
 			return err
 		}
@@ -177,118 +202,143 @@ func (w *Writer) updateIndex(ctx context.Context) error {
 	return nil
 }
 
-// mergeSmallIndexes replaces the small index files by one, if there are maxIndexes of them. Unlike
-// rewriteIndex, it needs a bounded amount of memory.
+// mergeSmallIndexes replaces maxIndexes small index files by one, as long as there are so many. Unlike
+// rewriteIndex, it needs a bounded amount of memory. Without the right to delete it does nothing.
 func (w *Writer) mergeSmallIndexes(ctx context.Context) error {
 	files, err := w.st.List(ctx, indexFolder)
 	if err != nil {
 		return err
 	}
-	files = slices.DeleteFunc(files, func(f File) bool { return f.Size >= largeIndex })
-	if len(files) < maxIndexes {
+	isSmall := map[string]bool{}
+	for _, f := range files {
+		isSmall[f.Name] = f.Size < largeIndex
+	}
+	small := slices.DeleteFunc(slices.Clone(w.indexes), func(id ID) bool { return !isSmall[id.String()] })
+	if len(small) < maxIndexes {
 		return nil
 	}
-	var ps []packIndex
-	var old []ID
-	for _, f := range files {
-		id, err := parseID(f.Name)
-		if err != nil {
-			return err
-		}
-		err = w.readIndex(ctx, id, f.Size, func(p packIndex) { ps = append(ps, p) })
-		if err != nil {
-			return err
-		}
-		old = append(old, id)
+	// Removing a file that does not exist shows whether the keys may delete.
+	err = w.st.Remove(ctx, indexName(ID{}))
+	for ; err == nil && len(small) >= maxIndexes; small = small[maxIndexes:] {
+		err = w.mergeIndexes(ctx, small[:maxIndexes])
 	}
-	merged, err := w.writeIndex(ctx, append(ps, w.loose...))
+	if errors.Is(err, ErrDenied) {
+		return nil // a prune merges them
+	}
+	return err
+}
+
+// mergeIndexes replaces some index files by one, which also names the unindexed packs.
+func (w *Writer) mergeIndexes(ctx context.Context, old []ID) error {
+	var packs []packIndex
+	seen := map[ID]bool{}
+	err := w.forEachIndexed(ctx, old, func(p packIndex) {
+		if !seen[p.pack] {
+			seen[p.pack] = true
+			packs = append(packs, p)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	merged, err := w.writeIndex(ctx, append(packs, w.loose...))
 	if err != nil {
 		return err
 	}
 	w.loose = nil
 	w.indexes = append(slices.DeleteFunc(w.indexes, func(id ID) bool { return slices.Contains(old, id) }), merged)
+	var names []string
 	for _, id := range old {
-		if id == merged {
-			continue
-		}
-		if err := w.st.Remove(ctx, indexFolder+"/"+id.String()); err != nil {
-			return err
+		if id != merged {
+			names = append(names, indexName(id))
 		}
 	}
-	return nil
+	return w.removeFiles(ctx, names)
+}
+
+// forEachIndexed calls fn for the packs that some index files name.
+func (w *Writer) forEachIndexed(ctx context.Context, files []ID, fn func(packIndex)) error {
+	read := func(id ID) ([]byte, error) { return w.st.Read(ctx, indexName(id), 0, -1) }
+	return readConcurrently(ctx, files, read, func(id ID, content []byte, err error) error {
+		if err != nil {
+			return err
+		}
+		packs, err := decodeIndex(id, content)
+		if err != nil {
+			return err
+		}
+		for _, p := range packs {
+			fn(p)
+		}
+		return nil
+	})
 }
 
 func (w *Writer) writeIndex(ctx context.Context, ps []packIndex) (ID, error) {
 	b := encodeIndex(ps)
 	id := ID(sha256.Sum256(b))
-	return id, writeChecked(ctx, w.st, indexFolder+"/"+id.String(), slices.Contains(w.indexes, id), b)
+	return id, w.writeFile(ctx, indexName(id), slices.Contains(w.indexes, id), b)
 }
 
-// rewriteIndex writes one index file of all packs that are there, then removes the
-// others, the unreadable ones too: what they said is in the new one.
+// rewriteIndex replaces the index by one of all packs that are there.
 func (w *Writer) rewriteIndex(ctx context.Context) error {
-	var ps []packIndex
-	last := map[ID]int{} // 1 for damaged packs: readers use the first copy of an object
-	for id := range w.sizes {
-		var es []entry
-		err := ErrDamaged
-		if w.unreadable[id] == nil {
-			es, err = w.readTail(ctx, id)
-		}
+	intact, damaged, err := w.readTails(ctx)
+	if err != nil {
+		return err
+	}
+	return w.replaceIndex(ctx, append(intact, damaged...)) // readers try the first copy first
+}
+
+// readTails returns the entries of all packs, ascending. For a pack whose tail is damaged, they are
+// those that the index files list, if any.
+func (w *Writer) readTails(ctx context.Context) (intact, damaged []packIndex, err error) {
+	read := func(id ID) ([]entry, error) { return w.readTail(ctx, id) }
+	err = readConcurrently(ctx, w.listPacks(), read, func(id ID, entries []entry, err error) error {
 		if errors.Is(err, ErrDamaged) {
-			// Verify reports this pack. Only the old index files still list its objects.
-			last[id] = 1
-			es, err = w.indexedEntries(ctx, id)
+			entries, err = w.indexedEntries(ctx, id)
+			damaged = append(damaged, packIndex{id, entries})
+		} else {
+			intact = append(intact, packIndex{id, entries})
 		}
+		return err
+	})
+	return intact, damaged, err
+}
+
+// replaceIndex writes one index file of the packs, unless they have no entries. Then it removes
+// the other index files, the unreadable ones too.
+func (w *Writer) replaceIndex(ctx context.Context, packs []packIndex) error {
+	files, err := w.st.List(ctx, indexFolder)
+	if err != nil {
+		return err
+	}
+	var indexes []ID
+	packs = slices.DeleteFunc(slices.Clone(packs), func(p packIndex) bool { return len(p.entries) == 0 })
+	if len(packs) > 0 {
+		id, err := w.writeIndex(ctx, packs)
 		if err != nil {
 			return err
 		}
-		if len(es) > 0 {
-			ps = append(ps, packIndex{id, es})
-		}
+		indexes = []ID{id}
+		files = slices.DeleteFunc(files, func(f File) bool { return f.Name == id.String() })
 	}
-	slices.SortFunc(ps, func(a, b packIndex) int {
-		return cmp.Or(last[a.pack]-last[b.pack], slices.Compare(a.pack[:], b.pack[:]))
-	})
-	id, err := w.writeIndex(ctx, ps)
-	if err != nil {
-		return err
-	}
-	old, err := w.st.List(ctx, indexFolder)
-	if err != nil {
-		return err
-	}
-	for _, f := range old {
-		if f.Name == id.String() {
-			continue
-		}
-		if err := w.st.Remove(ctx, indexFolder+"/"+f.Name); err != nil {
-			return err
-		}
+	w.indexes, w.loose = indexes, nil
+	var old []string
+	for _, f := range files {
+		old = append(old, indexFolder+"/"+f.Name)
 		delete(w.Bad, indexFolder+"/"+f.Name)
 	}
-	w.indexes, w.loose = []ID{id}, nil
-	return nil
+	return w.removeFiles(ctx, old)
 }
 
 // indexedEntries returns the entries that the index files list for a pack, if any.
-func (w *Writer) indexedEntries(ctx context.Context, pack ID) ([]entry, error) {
-	for _, id := range w.indexes {
-		b, err := w.st.Read(ctx, indexFolder+"/"+id.String(), 0, -1)
-		if err != nil {
-			return nil, err
+func (w *Writer) indexedEntries(ctx context.Context, pack ID) (entries []entry, err error) {
+	err = w.forEachIndexed(ctx, w.indexes, func(p packIndex) {
+		if p.pack == pack {
+			entries = p.entries
 		}
-		ps, err := decodeIndex(id, b)
-		if err != nil {
-			return nil, err
-		}
-		for _, p := range ps {
-			if p.pack == pack {
-				return p.entries, nil
-			}
-		}
-	}
-	return nil, nil
+	})
+	return entries, err
 }
 
 // Commit makes all objects durable and then writes the snapshot. It refuses a snapshot
@@ -332,7 +382,7 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	if lost > 0 {
 		return fmt.Errorf("%w: %d objects of the snapshot", ErrMissing, lost)
 	}
-	if err := writeChecked(ctx, w.st, snapshotName(read), false, b); err != nil {
+	if err := w.writeFile(ctx, snapshotName(read), false, b); err != nil {
 		return err
 	}
 	*s = *read
@@ -430,22 +480,21 @@ func (w *Writer) salvagePack(ctx context.Context, pack ID) error {
 	}
 	w.addPack(packIndex{pack, es})
 	w.sizes[pack] = damaged
-	var of []object
+	byKind := map[Kind][]ID{}
 	for k, l := range w.objects {
 		if l.pack != pendingPack && w.packs[l.pack] == pack {
-			of = append(of, k)
+			byKind[k.kind] = append(byKind[k.kind], k.id)
 		}
 	}
-	for _, k := range of {
-		b, err := w.Get(ctx, k.kind, k.id)
-		delete(w.objects, k)
-		if errors.Is(err, ErrDamaged) || errors.Is(err, ErrMissing) {
-			continue
-		}
+	for kind, ids := range byKind {
+		err := w.GetEach(ctx, kind, ids, func(f Fetched) error {
+			delete(w.objects, object{kind, f.ID})
+			if f.Lost != nil {
+				return nil
+			}
+			return w.Put(ctx, kind, f.ID, f.Data)
+		})
 		if err != nil {
-			return err
-		}
-		if err := w.Put(ctx, k.kind, k.id, b); err != nil {
 			return err
 		}
 	}
@@ -456,6 +505,6 @@ func (w *Writer) salvagePack(ctx context.Context, pack ID) error {
 		return nil // all of it was intact, and lies under the same name now
 	}
 	delete(w.sizes, pack)
-	delete(w.Bad, packFolder+"/"+pack.String())
-	return w.st.Remove(ctx, packFolder+"/"+pack.String())
+	delete(w.Bad, packName(pack))
+	return w.st.Remove(ctx, packName(pack))
 }
