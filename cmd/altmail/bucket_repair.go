@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -173,24 +172,21 @@ func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) e
 func (r *bucketRepair) sendBodies(
 	group uint32, list []repo.Body, send func(*adminpb.RepairBodiesRequest) error,
 ) (lacking [][]byte, err error) {
-	for _, b := range list {
+	err = r.backup.GetBodies(r.e.ctx, list, func(f repo.Fetched) error {
 		r.examined++
 		r.progress.showCount("repairing", r.examined, r.found, "bodies")
-		data, err := r.backup.Get(r.e.ctx, repo.KindBody, b.ID)
-		if errors.Is(err, repo.ErrMissing) || errors.Is(err, repo.ErrDamaged) {
-			lacking = append(lacking, b.ID[:])
-			continue
+		if f.Lost != nil {
+			lacking = append(lacking, bytes.Clone(f.ID[:]))
+			return nil
 		}
-		if err != nil {
-			return nil, err
-		}
-		for len(data) > 0 {
+		for data := f.Data; len(data) > 0; {
 			n := min(len(data), octetsStep)
 			if err := send(&adminpb.RepairBodiesRequest{Group: group, Data: data[:n], Last: n == len(data)}); err != nil {
-				return nil, err
+				return err
 			}
 			data = data[n:]
 		}
-	}
-	return lacking, nil
+		return nil
+	})
+	return lacking, err
 }

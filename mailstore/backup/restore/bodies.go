@@ -2,7 +2,6 @@ package restore
 
 import (
 	"context"
-	"errors"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -20,47 +19,32 @@ func (s *Source) forEachBody(
 	ctx context.Context, list []repo.Body, gone map[repo.ID]bool,
 	put func(id cluster.BodyID, b []byte) error, reportProgress func(size int64), missing *Missing,
 ) error {
-	var mu sync.Mutex // guards missing.Lost and the calls of reportProgress
-	recordLost := func(id repo.ID) {
-		mu.Lock()
-		defer mu.Unlock()
-		missing.Lost = append(missing.Lost, cluster.BodyID(id))
-	}
-	copyBody := func(ctx context.Context, id repo.ID) error {
-		data, err := s.Repo.Get(ctx, repo.KindBody, id)
-		if errors.Is(err, repo.ErrDamaged) || errors.Is(err, repo.ErrMissing) {
-			recordLost(id)
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if err := put(cluster.BodyID(id), data); err != nil {
+	var mu sync.Mutex // guards the calls of reportProgress
+	storeBody := func(f repo.Fetched) error {
+		if err := put(cluster.BodyID(f.ID), f.Data); err != nil {
 			return err
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		reportProgress(int64(len(data)))
+		reportProgress(int64(len(f.Data)))
 		return nil
 	}
 
 	copiers, copyCtx := errgroup.WithContext(ctx)
 	copiers.SetLimit(putters)
-	for _, b := range list {
-		if copyCtx.Err() != nil {
-			break
-		}
+	readErr := s.Repo.GetBodies(copyCtx, list, func(f repo.Fetched) error {
 		switch {
-		case s.Repo.Has(repo.KindBody, b.ID):
-			copiers.Go(func() error { return copyBody(copyCtx, b.ID) })
-		case gone[b.ID]:
-			missing.Gone[cluster.BodyID(b.ID)] = true
+		case f.Lost == nil:
+			copiers.Go(func() error { return storeBody(f) })
+		case gone[f.ID] && !s.Repo.Has(repo.KindBody, f.ID):
+			missing.Gone[cluster.BodyID(f.ID)] = true
 		default:
-			recordLost(b.ID)
+			missing.Lost = append(missing.Lost, cluster.BodyID(f.ID))
 		}
-	}
+		return nil
+	})
 	if err := copiers.Wait(); err != nil {
 		return err
 	}
-	return ctx.Err() // cancellation between two bodies leaves some unstored
+	return readErr
 }

@@ -24,13 +24,14 @@ import (
 
 // Reader reads messages out of a snapshot as the read API of a node would. It keeps
 // the groups it needs in a directory of its own, encrypted under a key that only its
-// memory has.
+// memory has. It is not safe for concurrent use.
 type Reader struct {
 	src            *Source
 	ring           *keyring.Ring
 	db             *machine.DB
 	dir            *directory.Machine
 	mails          map[cluster.GroupID]*state.Mail
+	bodies         snapBodies
 	store          *lookup.Reader
 	reportProgress func(done, all int)
 }
@@ -84,7 +85,7 @@ func NewReader(ctx context.Context, src *Source, dir string, reportProgress func
 	r.store = lookup.New(lookup.Config{
 		Groups:    still{},
 		Ring:      r.ring,
-		Bodies:    snapBodies{src},
+		Bodies:    &r.bodies,
 		Directory: r.dir,
 		Mail: func(g cluster.GroupID) (*state.Mail, bool) {
 			m, ok := r.mails[g]
@@ -214,22 +215,64 @@ func (r *Reader) Messages(
 		}
 		boxes = []mailstore.Mailbox{b}
 	}
-	for i := range boxes {
-		if err := v.Messages(boxes[i].ID, []mailstore.Range{uids}, func(m *mailstore.Message) error {
-			raw, err := readMessage(ctx, a, v, m.Content)
-			if errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, cluster.ErrNotHere) || errors.Is(err, mailstore.ErrExpunged) {
-				lost(m.UID)
+	var batch []Message
+	for _, box := range boxes {
+		err := v.Messages(box.ID, []mailstore.Range{uids}, func(m *mailstore.Message) error {
+			batch = append(batch, Message{Mailbox: box.Name, Message: new(*m)})
+			if len(batch) < messageBatch {
 				return nil
 			}
-			if err != nil {
-				return err
-			}
-			return fn(&Message{Mailbox: boxes[i].Name, Message: m, Raw: raw})
-		}); err != nil {
+			err := r.readBatch(ctx, a, v, batch, fn, lost)
+			batch = nil
+			return err
+		})
+		if err != nil {
 			return err
 		}
 	}
-	return nil
+	return r.readBatch(ctx, a, v, batch, fn, lost)
+}
+
+// messageBatch is the number of messages whose bodies are requested together.
+const messageBatch = 8192
+
+// readBatch reads the bodies of some messages, and calls fn or lost for each, in order.
+func (r *Reader) readBatch(
+	ctx context.Context, a *lookup.Account, v *lookup.View, batch []Message, fn func(*Message) error, lost func(mailstore.UID),
+) error {
+	ids, err := r.findBodies(a, batch)
+	if err != nil {
+		return err
+	}
+	return r.src.Repo.GetEach(ctx, repo.KindBody, ids, func(f repo.Fetched) error {
+		m := batch[0]
+		batch = batch[1:]
+		r.bodies.current = f
+		raw, err := readMessage(ctx, a, v, m.Content)
+		if errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, cluster.ErrNotHere) || errors.Is(err, mailstore.ErrExpunged) {
+			lost(m.UID)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		m.Raw = raw
+		return fn(&m)
+	})
+}
+
+// findBodies returns the id of each message's body, or a zero id if the message has no content.
+func (r *Reader) findBodies(a *lookup.Account, messages []Message) (ids []repo.ID, err error) {
+	rd := r.mails[a.Group()].Read()
+	defer func() { err = errors.Join(err, rd.Close()) }()
+	for _, m := range messages {
+		row, _, err := rd.Content(a.ID(), m.Content)
+		if err != nil {
+			return nil, err
+		}
+		ids = append(ids, repo.ID(row.Body.ID))
+	}
+	return ids, nil
 }
 
 func readMessage(ctx context.Context, a *lookup.Account, v *lookup.View, id mailstore.ContentID) (_ []byte, err error) {
@@ -269,26 +312,25 @@ func (still) Propose(context.Context, cluster.Proposal) (cluster.Outcome, error)
 	return cluster.Outcome{}, cluster.ErrRefused
 }
 
-// snapBodies reads bodies from the repository.
-type snapBodies struct{ src *Source }
+// snapBodies supplies the body of the message that is being read.
+type snapBodies struct{ current repo.Fetched }
 
-func (b snapBodies) Open(_ cluster.GroupID, id cluster.BodyID) (*body.Handle, error) {
-	data, err := b.src.Repo.Get(context.Background(), repo.KindBody, repo.ID(id))
-	switch {
-	case errors.Is(err, repo.ErrMissing):
+func (b *snapBodies) Open(_ cluster.GroupID, id cluster.BodyID) (*body.Handle, error) {
+	switch f := b.current; {
+	case f.ID != repo.ID(id):
+		return nil, errors.New("the body was not read from the repository")
+	case errors.Is(f.Lost, repo.ErrMissing):
 		return nil, cluster.ErrNotHere
-	case errors.Is(err, repo.ErrDamaged):
-		return nil, fmt.Errorf("%w: %w", mailstore.ErrDamaged, err)
-	case err != nil:
-		return nil, err
+	case f.Lost != nil:
+		return nil, fmt.Errorf("%w: %w", mailstore.ErrDamaged, f.Lost)
 	}
-	return body.InMemory(data), nil
+	return body.InMemory(b.current.Data), nil
 }
 
-func (b snapBodies) Fetch(context.Context, cluster.GroupID, cluster.BodyRef) (*body.Handle, error) {
+func (b *snapBodies) Fetch(context.Context, cluster.GroupID, cluster.BodyRef) (*body.Handle, error) {
 	return nil, cluster.ErrNotHere
 }
 
-func (b snapBodies) Verify(context.Context, cluster.GroupID, cluster.BodyID) error {
+func (b *snapBodies) Verify(context.Context, cluster.GroupID, cluster.BodyID) error {
 	return mailstore.ErrDamaged
 }

@@ -141,21 +141,22 @@ func (s *Source) fillStage(ctx context.Context, i int, st cluster.Stage, reportP
 		return fmt.Errorf("%w: digest", wire.ErrSealed)
 	}
 	ids := repo.IDs(s.Snap.Parts[i].Chunks)
-	for n, id := range ids {
-		b, err := s.Repo.Get(ctx, repo.KindSealed, id)
-		if err != nil {
-			return err
+	done := 0
+	return s.Repo.GetEach(ctx, repo.KindSealed, ids, func(f repo.Fetched) error {
+		if f.Lost != nil {
+			return f.Lost
 		}
-		records, err := s.open.Chunk(g.Group, id, b)
+		records, err := s.open.Chunk(g.Group, f.ID, f.Data)
 		if err != nil {
 			return err
 		}
 		if err := st.Write(machine.Block(records)); err != nil {
 			return err
 		}
-		reportProgress(n+1, len(ids))
-	}
-	return nil
+		done++
+		reportProgress(done, len(ids))
+		return nil
+	})
 }
 
 // Missing are bodies that a group needs and that are not in the repository.
