@@ -36,6 +36,8 @@ type backupCmd struct {
 	Verify backupVerifyCmd `cmd:"" help:"Check a repository for damage."`
 	Prune  backupPruneCmd  `cmd:"" help:"Remove old snapshots and the data that only they use."`
 
+	Undelete backupUndeleteCmd `cmd:"" help:"Bring back the deleted and overwritten files of a repository in a bucket with versioning."`
+
 	Drill   backupDrillCmd   `cmd:"" help:"Prove that an identity restores the backup: restore into a temporary folder, read all mail, and remove it."`
 	Restore backupRestoreCmd `cmd:"" help:"Restore a whole cluster, or mail of one account."`
 	Load    backupLoadCmd    `cmd:"" help:"Restore mail from a file written by backup restore --out."`
@@ -226,10 +228,12 @@ func explainRepoError(err error) error {
 		return nil
 	case errors.Is(err, repo.ErrLocked):
 		return exit.With(exit.TryAgain, err)
-	case errors.Is(err, repo.ErrExists), errors.Is(err, repo.ErrOther), errors.Is(err, grant.ErrRefused):
+	case errors.Is(err, repo.ErrExists), errors.Is(err, repo.ErrOther), errors.Is(err, grant.ErrRefused),
+		errors.Is(err, repo.ErrDenied), errors.Is(err, repo.ErrNoVersions):
 		return exit.With(exit.NotAllowed, err)
 	case errors.Is(err, repo.ErrNoRepo), errors.Is(err, repo.ErrVersion), errors.Is(err, repo.ErrDamaged),
-		errors.Is(err, repo.ErrMissing), errors.Is(err, repo.ErrSignature), errors.Is(err, mailstore.ErrFormat):
+		errors.Is(err, repo.ErrMissing), errors.Is(err, repo.ErrSignature), errors.Is(err, mailstore.ErrFormat),
+		errors.Is(err, repo.ErrDeleted):
 		return exit.With(exit.Data, err)
 	case errors.Is(err, context.Canceled):
 		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
@@ -246,6 +250,7 @@ func explainRepoError(err error) error {
 type backupPullCmd struct {
 	repoFlag
 	jsonFlag
+	retentionFlag
 	Credential string   `help:"File that backup grant add wrote." required:"" placeholder:"FILE" type:"path"`
 	From       []string `help:"Cluster address of the node to pull from. Default: the node that leads the fewest groups." placeholder:"HOST:PORT"`
 	Logs       bool     `help:"Also pull all changes since the last snapshot, so that restore --at can restore any second in between."`
@@ -297,16 +302,22 @@ func (c *backupPullCmd) Run(e *env) error {
 	if len(c.From) > 0 {
 		o.Nodes, o.Chosen = c.From, true
 	}
+	var lockedUntil time.Time
+	o.Protect = func() (err error) {
+		lockedUntil, err = c.renewRetention(e, st)
+		return err
+	}
 	res, err := pull.Pull(e.ctx, o)
 	bar.end()
 	if err != nil {
 		return explainRepoError(err)
 	}
-	return c.printPulled(e, res)
+	return c.printPulled(e, res, lockedUntil)
 }
 
-// printPulled prints the result of a pull. It returns an error if the snapshot lacks bodies.
-func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
+// printPulled prints the result of a pull. It returns an error if the snapshot lacks bodies
+// or the required protection.
+func (c *backupPullCmd) printPulled(e *env, res *pull.Result, lockedUntil time.Time) error {
 	s := res.Snapshot
 	var err error
 	if res.Unavailable > 0 {
@@ -314,6 +325,7 @@ func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
 			"see altmail bucket status, then pull again",
 			formatCount(res.Unavailable, "body", "bodies"))
 	}
+	err = errors.Join(err, explainUnprotected(res.Unprotected))
 	if c.JSON {
 		out := map[string]any{
 			"snapshot":           s.ID,
@@ -330,6 +342,9 @@ func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
 		if !res.Since.IsZero() {
 			out["logs_since"] = res.Since.Format(time.RFC3339)
 		}
+		if !lockedUntil.IsZero() {
+			out["locked_until"] = lockedUntil.UTC().Format(time.RFC3339)
+		}
 		return c.printResult(e, out, err)
 	}
 	messages := int64(0)
@@ -339,6 +354,7 @@ func (c *backupPullCmd) printPulled(e *env, res *pull.Result) error {
 	fmt.Fprintf(e.stdout, "snapshot %s of %s: %s, %d of them new; %s moved (%s metadata)\n",
 		s.Short(), s.Time().Format(time.RFC3339), formatCount(messages, "body", "bodies"), res.Bodies,
 		humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
+	printRetention(e, lockedUntil)
 	return err
 }
 
@@ -418,6 +434,7 @@ func (c *backupListCmd) Run(e *env) error {
 type backupVerifyCmd struct {
 	repoFlag
 	jsonFlag
+	retentionFlag
 	ReadData bool `help:"Read every byte, not only the ends of files."`
 	Repair   bool `help:"Remove damaged data, so that the next pull fetches it again. Needs --read-data."`
 	Quiet    bool `help:"Print only the result." short:"q"`
@@ -453,10 +470,15 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 	if err != nil {
 		return explainRepoError(err)
 	}
+	lockedUntil, unprotected := c.checkRetention(e, st)
 	if c.JSON {
-		err = writeJSON(e.stdout, v)
+		err = writeJSON(e.stdout, struct {
+			*repo.Verified
+			LockedUntil time.Time `json:"locked_until,omitzero"`
+		}{v, lockedUntil.UTC().Truncate(time.Second)})
 	} else {
 		printDamage(e, v)
+		printRetention(e, lockedUntil)
 	}
 	if err != nil {
 		return err
@@ -469,9 +491,9 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 		fmt.Fprintln(e.stderr, "removed the damaged data; run altmail backup pull to fetch what the cluster still has")
 	}
 	if len(v.Problems) > 0 || len(v.Incomplete) > 0 {
-		return exit.Errorf(exit.Partly, "the repository is damaged")
+		return errors.Join(exit.Errorf(exit.Partly, "the repository is damaged"), explainUnprotected(unprotected))
 	}
-	return nil
+	return explainUnprotected(unprotected)
 }
 
 // printDamage prints the result of verifying a repository.

@@ -4,16 +4,14 @@ package bucket
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,15 +19,6 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"altmail.se/altmail/mailstore/backup/repo"
-)
-
-// To lock, a writer puts its own object under lockFolder and then lists the others.
-// Two simultaneous writers both back off. A lock not refreshed for lockStale belongs
-// to a dead writer. All times are the server's.
-const (
-	lockFolder = "locks"
-	lockEvery  = 2 * time.Minute
-	lockStale  = 10 * time.Minute
 )
 
 // The errors of this package.
@@ -67,6 +56,9 @@ type Bucket struct {
 	prefix string
 	stale  time.Duration
 	lock   atomic.Pointer[string] // the object that keeps others out, or nil
+
+	firstAnswer time.Duration // the limit for downloads until the server has answered
+	hasAnswered atomic.Bool
 }
 
 var _ repo.Storage = (*Bucket)(nil)
@@ -95,11 +87,16 @@ func Locate(address string, keys Keys, attempts int) (l Location, err error) {
 	if l.Prefix != "" {
 		l.Prefix += "/"
 	}
+	transport, err := newTransport(u.Scheme == "s3", stallTimeout)
+	if err != nil {
+		return l, err
+	}
 	l.Client, err = minio.New(u.Host, &minio.Options{
 		Creds:      credentials.NewStaticV4(keys.Access, keys.Secret, ""),
 		Secure:     u.Scheme == "s3",
 		Region:     u.Query().Get("region"),
 		MaxRetries: attempts,
+		Transport:  transport,
 	})
 	if err != nil {
 		return l, fmt.Errorf("%w: %w", ErrURL, err)
@@ -113,7 +110,14 @@ func New(address string, keys Keys) (*Bucket, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Bucket{c: l.Client, name: l.Name, bucket: l.Bucket, prefix: l.Prefix, stale: lockStale}, nil
+	return &Bucket{
+		c:           l.Client,
+		name:        l.Name,
+		bucket:      l.Bucket,
+		prefix:      l.Prefix,
+		stale:       lockStale,
+		firstAnswer: firstAnswerTimeout,
+	}, nil
 }
 
 func (b *Bucket) String() string { return b.name }
@@ -149,14 +153,29 @@ func (b *Bucket) List(ctx context.Context, folder string) (out []repo.File, err 
 	return out, nil
 }
 
-// Read implements repo.Storage. A download that breaks off is repeated. If it keeps
+// Read implements repo.Storage.
+func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	if b.hasAnswered.Load() {
+		return b.downloadFile(ctx, name, off, n)
+	}
+	limited, cancel := context.WithTimeout(ctx, b.firstAnswer)
+	defer cancel()
+	data, err := b.downloadFile(limited, name, off, n)
+	if err != nil && limited.Err() != nil && ctx.Err() == nil {
+		return nil, fmt.Errorf("read %s: %w: no answer from %s within %s", name, repo.ErrNoAnswer, b.name, b.firstAnswer)
+	}
+	b.hasAnswered.Store(true)
+	return data, err
+}
+
+// downloadFile is Read without a time limit. A download that breaks off is repeated. If it keeps
 // ending at the same byte, the object is damaged: Garage 2.2.0 answers so for blocks that
 // it confirmed on a full disk.
-func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
+func (b *Bucket) downloadFile(ctx context.Context, name string, off, n int64) ([]byte, error) {
 	const attempts = 3
 	var ends []int
 	for {
-		out, err := b.downloadOnce(ctx, name, off, n)
+		out, err := b.downloadOnce(ctx, name, "", off, n)
 		if err == nil {
 			return out, nil
 		}
@@ -175,11 +194,12 @@ func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, e
 }
 
 // downloadOnce is one attempt of Read. After an error it returns the bytes that did arrive.
-func (b *Bucket) downloadOnce(ctx context.Context, name string, off, n int64) (_ []byte, err error) {
+// An empty version is the current one.
+func (b *Bucket) downloadOnce(ctx context.Context, name, version string, off, n int64) (_ []byte, err error) {
 	if n == 0 {
 		return nil, nil // a range of nothing can't be asked for
 	}
-	var o minio.GetObjectOptions
+	o := minio.GetObjectOptions{VersionID: version}
 	switch {
 	case n > 0:
 		err = o.SetRange(off, off+n-1)
@@ -217,24 +237,6 @@ func readError(name string, err error) error {
 	return fmt.Errorf("read %s: %w: %w", name, repo.ErrNoAnswer, err)
 }
 
-// checkOwnLock returns repo.ErrLocked if another writer has removed this writer's lock as
-// stale. This writer's view of the repository may then be outdated, and it must change
-// nothing.
-func (b *Bucket) checkOwnLock(ctx context.Context) error {
-	name := b.lock.Load()
-	if name == nil {
-		return nil
-	}
-	_, err := b.c.StatObject(ctx, b.bucket, b.prefix+*name, minio.StatObjectOptions{})
-	if err != nil && minio.ToErrorResponse(err).Code == "NoSuchKey" {
-		return fmt.Errorf("%w: it took over the lock, which this process did not renew in time (%s)", repo.ErrLocked, b.name)
-	}
-	if err != nil {
-		return fmt.Errorf("lock bucket: %w", err)
-	}
-	return nil
-}
-
 // Write implements repo.Storage.
 func (b *Bucket) Write(ctx context.Context, name string, parts ...[]byte) error {
 	if err := b.checkOwnLock(ctx); err != nil {
@@ -245,93 +247,30 @@ func (b *Bucket) Write(ctx context.Context, name string, parts ...[]byte) error 
 	data := slices.Concat(parts...)
 	_, err := b.c.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{
 		DisableMultipart: true,
+		SendContentMd5:   true, // Amazon and Backblaze demand a checksum with object lock
 		ContentType:      "application/octet-stream",
 	})
 	if err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
+		return fmt.Errorf("write %s: %w", name, classifyError(err))
 	}
+	b.hasAnswered.Store(true)
 	return nil
 }
 
 // Remove implements repo.Storage.
 func (b *Bucket) Remove(ctx context.Context, name string) error {
-	if err := b.checkOwnLock(ctx); err != nil {
-		return err
-	}
-	err := b.c.RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{})
-	if err != nil && minio.ToErrorResponse(err).Code != "NoSuchKey" {
-		return fmt.Errorf("remove %s: %w", name, err)
-	}
-	return nil
+	return b.RemoveVersion(ctx, name, "")
 }
 
-// Lock implements repo.Storage.
-func (b *Bucket) Lock(ctx context.Context) (release func() error, err error) {
-	var id [16]byte
-	rand.Read(id[:]) // never fails (crypto/rand)
-	own := hex.EncodeToString(id[:])
-	name := lockFolder + "/" + own
-	if err := b.Write(ctx, name, []byte("x")); err != nil {
-		return nil, err
+// classifyError adds repo.ErrFull or repo.ErrDenied to a server's refusal. S3 has no code for a
+// quota. Ceph 16.2.15 answers 403 QuotaExceeded, and other servers name it only in the message.
+func classifyError(err error) error {
+	r := minio.ToErrorResponse(err)
+	switch {
+	case r.StatusCode == http.StatusInsufficientStorage, strings.Contains(strings.ToLower(r.Code+r.Message), "quota"):
+		return fmt.Errorf("%w: %w", err, repo.ErrFull)
+	case r.Code == "AccessDenied":
+		return fmt.Errorf("%w: %w", repo.ErrDenied, err)
 	}
-	if err := b.checkNoOtherLock(ctx, own); err != nil {
-		return nil, errors.Join(err, b.Remove(context.WithoutCancel(ctx), name))
-	}
-	b.lock.Store(&name)
-	life, end := context.WithCancel(context.WithoutCancel(ctx))
-	var wg sync.WaitGroup
-	wg.Go(func() { b.refreshLock(life, name) })
-	return func() error {
-		end()
-		wg.Wait()
-		b.lock.Store(nil)
-		return b.Remove(context.WithoutCancel(ctx), name)
-	}, nil
-}
-
-// refreshLock writes the lock again and again until ctx ends.
-func (b *Bucket) refreshLock(ctx context.Context, name string) {
-	t := time.NewTicker(lockEvery)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-		}
-		// The next refresh makes up for a failed one; there is time for four. A lock
-		// that another writer removed is not recreated.
-		if err := b.Write(ctx, name, []byte("x")); err != nil && ctx.Err() != nil {
-			return
-		}
-	}
-}
-
-// checkNoOtherLock returns ErrLocked if another writer has a live lock. It removes stale locks.
-func (b *Bucket) checkNoOtherLock(ctx context.Context, own string) error {
-	all, err := b.listObjects(ctx, lockFolder)
-	if err != nil {
-		return err
-	}
-	var mine time.Time
-	for _, o := range all {
-		if o.Key == own {
-			mine = o.LastModified
-		}
-	}
-	if mine.IsZero() {
-		return errors.New("the S3 server does not list a file that was just written; use a server with consistent listings")
-	}
-	for _, o := range all {
-		if o.Key == own {
-			continue
-		}
-		if mine.Sub(o.LastModified) <= b.stale {
-			return fmt.Errorf("%w (%s)", repo.ErrLocked, b.name)
-		}
-		if err := b.Remove(ctx, lockFolder+"/"+o.Key); err != nil {
-			return err
-		}
-	}
-	return nil
+	return err
 }
