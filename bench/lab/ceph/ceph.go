@@ -52,6 +52,8 @@ osd crush chooseleaf type = 0
 [mon]
 mon data = %[2]s/mon
 paxos propose interval = 0.1
+# This check of each new pool has five seconds, which a busy machine can exceed.
+mon osd crush smoke test = false
 [osd]
 public addr = 127.0.0.1
 cluster addr = 127.0.0.1
