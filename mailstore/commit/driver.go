@@ -27,9 +27,7 @@ import (
 type Driver struct {
 	writer *Writer
 
-	// Only ScanAccounts uses these fields.
-	agenda  lookup.Agenda
-	scanned time.Time // when the last scan began; zero if it did not succeed
+	agenda lookup.Agenda // only ScanAccounts uses it
 
 	// Only AdvanceGroups uses these fields.
 	clocks         map[cluster.GroupID]groupClock // see isUndeleteDue
@@ -42,9 +40,6 @@ const (
 	maxHandoffs = 200
 	// maxParallelHandoffs limits the handoffs that are delivered at the same time.
 	maxParallelHandoffs = 8
-	// scanEvery is the interval between scans of the changed accounts, unless the driver is woken.
-	// Most changes are finished by their callers meanwhile.
-	scanEvery = 15 * time.Second
 	// purgePause is the time between two Purge commands, so that a big purge leaves the group to its users.
 	purgePause = 20 * time.Millisecond
 	// accountLimit and groupLimit bound the time that the work for one account or group may take
@@ -60,7 +55,6 @@ func (w *Writer) NewDriver() *Driver {
 
 // Wake notifies the node's driver of possible work.
 func (w *Writer) Wake() {
-	w.scanWanted.Store(true)
 	w.wakeGroups.Send()
 	w.wakeAccounts.Send()
 }
@@ -75,7 +69,6 @@ func (r *Driver) AccountWakeups() <-chan struct{} { return r.writer.wakeAccounts
 func (r *Driver) Step(ctx context.Context) (more bool) {
 	result, err := r.AdvanceGroups(ctx)
 	if r.isLeader(cluster.Directory) {
-		r.writer.scanWanted.Store(true)
 		_, scanErr := r.ScanAccounts(ctx)
 		err = errors.Join(err, scanErr, r.ResealAfterTheft(ctx))
 	} else {
@@ -123,24 +116,11 @@ func (r *Driver) AdvanceGroups(ctx context.Context) (job.Result, error) {
 // ScanAccounts is the step of the directory's leader that finishes interrupted changes of accounts.
 // It compares each account with its mail group after a change of either. A new leader compares all.
 func (r *Driver) ScanAccounts(ctx context.Context) (job.Result, error) {
-	now := r.writer.cfg.Now()
-	woken := r.writer.scanWanted.Swap(false)
-	if !woken && now.Sub(r.scanned).Abs() < scanEvery {
-		return job.Result{Idle: true}, nil
-	}
-	r.scanned = time.Time{}
-	if err := r.finishPendingChanges(ctx, now); err != nil {
-		return job.Result{}, err
-	}
-	r.scanned = now
-	return job.Result{}, nil
+	return job.Result{}, r.finishPendingChanges(ctx, r.writer.cfg.Now())
 }
 
 // ForgetScans is called when this node no longer leads the directory.
-func (r *Driver) ForgetScans() {
-	r.agenda.Reset()
-	r.scanned = time.Time{}
-}
+func (r *Driver) ForgetScans() { r.agenda.Reset() }
 
 func (r *Driver) isLeader(id cluster.GroupID) bool {
 	g, ok := r.writer.cfg.Groups.Group(id)

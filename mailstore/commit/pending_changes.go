@@ -159,7 +159,7 @@ func (r *Driver) finishPendingChanges(ctx context.Context, now time.Time) error 
 		}
 		m, ok := r.writer.cfg.Mail(p.Group)
 		if !ok { // this node is about to open the group
-			return now.Add(scanEvery), nil
+			return now, nil
 		}
 		return time.Time{}, r.finishAccount(ctx, m, p, plans)
 	})

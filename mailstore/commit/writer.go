@@ -96,7 +96,6 @@ type Writer struct {
 	background sync.WaitGroup
 	// These notify the driver of possible work; see Wake.
 	wakeGroups, wakeAccounts job.Signal
-	scanWanted               atomic.Bool
 
 	touchMu  sync.Mutex
 	touches  map[touch]mailstore.UID
