@@ -28,11 +28,12 @@ type Agenda struct {
 	// Limit is how long a visit may take without progress. It may be 0 for work that never waits.
 	Limit time.Duration
 
-	watcher *machine.Watcher
-	inputs  string
-	audited time.Time // when all accounts were last chosen; zero if that is due
-	queue   dueQueue
-	again   []mailstore.AccountID // for the next call, whatever the time
+	watcher    *machine.Watcher
+	inputs     string
+	recoveries uint64    // of the table, when all accounts were last chosen
+	audited    time.Time // when all accounts were last chosen; zero if that is due
+	queue      dueQueue
+	again      []mailstore.AccountID // for the next call, whatever the time
 }
 
 // Visitor does a job's work for one account. It returns when to look at the account again if nothing
@@ -83,7 +84,9 @@ func (a *Agenda) collectChanges(ctx context.Context, inputs string) error {
 		a.audited = time.Time{}
 	}
 	return a.Lookup.readTable(ctx, func(t *accountTable) error {
-		if time.Since(a.audited) >= auditEvery {
+		// The damage of one account, such as the postmaster's, may have held back the work for others.
+		if time.Since(a.audited) >= auditEvery || a.recoveries != t.recoveries {
+			a.recoveries = t.recoveries
 			a.again = slices.AppendSeq(a.again, maps.Keys(t.profiles))
 			a.again = slices.AppendSeq(a.again, maps.Keys(a.queue.places)) // they may be gone
 			a.audited = time.Now()

@@ -40,6 +40,7 @@ type accountTable struct {
 
 	profiles   map[mailstore.AccountID]*packedProfile
 	damaged    map[mailstore.AccountID]profileDamage
+	recoveries uint64 // how often a damaged account has become whole
 	references referenceIndex
 
 	accountsByGroup   map[cluster.GroupID]int
@@ -201,9 +202,11 @@ func (r *Reader) loadProfiles(ids []mailstore.AccountID) error {
 		if isReadFailure(err) {
 			return err
 		}
-		delete(t.damaged, id)
 		if err != nil {
 			t.damaged[id] = p.damage
+		} else if _, wasDamaged := t.damaged[id]; wasDamaged {
+			delete(t.damaged, id)
+			t.recoveries++
 		}
 		t.replaceProfile(id, p.pack())
 	}

@@ -206,6 +206,32 @@ func TestTableRecoversFromDamage(t *testing.T) {
 	}
 }
 
+// A visitor sees zeros in a damaged profile, and no row changes when the root key arrives.
+func TestAgendaFollowsLateRootKey(t *testing.T) {
+	s := storetest.New(t)
+	ids := addAccounts(s, 3)
+	for _, id := range ids {
+		statetest.NoError(t, setTerms(s, id, lookup.Terms{Plan: "basic"}))
+	}
+	ring := &faultyRing{s.Ring, func(mailstore.AccountID) error { return keyring.ErrNoEpoch }}
+	r := lookup.New(lookup.Config{Groups: s, Ring: ring, Directory: s.Directory(), Mail: s.MailState})
+	agenda := lookup.Agenda{Lookup: r}
+	defer agenda.Reset()
+	var whole []mailstore.AccountID
+	visit := func(_ context.Context, p lookup.Profile) (time.Time, error) {
+		if p.Plan != "" {
+			whole = append(whole, p.ID)
+		}
+		return time.Time{}, nil
+	}
+	statetest.NoError(t, agenda.VisitAccounts(ctx, s.Now(), "", visit))
+	ring.fault = func(mailstore.AccountID) error { return nil }
+	for range 2 {
+		statetest.NoError(t, agenda.VisitAccounts(ctx, s.Now(), "", visit))
+	}
+	statetest.Equal(t, "visits of whole accounts", whole, ids)
+}
+
 func TestLoadingDelaysNoGreeting(t *testing.T) {
 	const accounts = 200
 	s := storetest.New(t)
