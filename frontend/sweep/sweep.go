@@ -134,6 +134,8 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	if err != nil {
 		return retry, err
 	}
+	// After a start, a waiting payment would time out on the table, and its account's next step would not.
+	tableErr := s.Lookup.UpdateTable(ctx)
 	now, inputs, err := s.Settings.ReadSweepInputs()
 	if err != nil {
 		return retry, err
@@ -143,7 +145,7 @@ func (s *Sweeper) Sweep(ctx context.Context) (due time.Time, err error) {
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	broadcasts, broadcastsErr := lookup.ReadRecord[[]provision.BroadcastProgress](s.Lookup, provision.RecordBroadcasts)
 	w := &sweep{Sweeper: s, now: now, plans: plans, due: now.Time.Add(sweepEvery)}
-	w.recordResult(time.Time{}, errors.Join(paymentsErr, plansErr, broadcastsErr))
+	w.recordResult(time.Time{}, errors.Join(tableErr, paymentsErr, plansErr, broadcastsErr))
 	inputs += fmt.Sprint(plansErr != nil)
 	w.recordResult(time.Time{}, s.accounts.VisitAccounts(ctx, now.Time, inputs, w.sweepAccount))
 	w.recordResult(s.accounts.FindDue(), nil)

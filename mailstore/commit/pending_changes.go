@@ -3,6 +3,7 @@ package commit
 import (
 	"context"
 	"errors"
+	"strconv"
 	"time"
 
 	"altmail.se/altmail/mailstore"
@@ -149,11 +150,10 @@ func (w *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) e
 // finishPendingChanges brings interrupted account commands to an end.
 func (r *Driver) finishPendingChanges(ctx context.Context, now time.Time) error {
 	// The plans are no input of the agenda, because a plan's new values change each of its accounts.
-	plans, err := lookup.ReadRecord[lookup.Plans](r.writer.cfg.Lookup, lookup.RecordPlans)
-	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
-		return err
-	}
-	return r.agenda.VisitAccounts(ctx, now, "", func(ctx context.Context, p lookup.Profile) (time.Time, error) {
+	// Only the undelete times need them, so the other work goes on if they cannot be read.
+	plans, plansErr := lookup.ReadRecord[lookup.Plans](r.writer.cfg.Lookup, lookup.RecordPlans)
+	inputs := strconv.FormatBool(plansErr == nil)
+	err := r.agenda.VisitAccounts(ctx, now, inputs, func(ctx context.Context, p lookup.Profile) (time.Time, error) {
 		if p.Status == lookup.Closed {
 			return time.Time{}, nil
 		}
@@ -163,6 +163,7 @@ func (r *Driver) finishPendingChanges(ctx context.Context, now time.Time) error 
 		}
 		return time.Time{}, r.finishAccount(ctx, m, p, plans)
 	})
+	return errors.Join(plansErr, err)
 }
 
 // finishAccount compares an account with its copy in the mail group m, and repairs what differs.
@@ -207,8 +208,14 @@ func (r *Driver) checkUndeleteTime(ctx context.Context, p lookup.Profile, plans 
 		r.agenda.Add(p.ID)
 		return nil
 	}
-	if err != nil || terms.FindAllowance(plans).Undelete == have.Keep {
+	if err != nil {
 		return err
+	}
+	if plan, ok := plans[terms.Plan]; ok && plan.Undelete != terms.Copied.Undelete {
+		r.agenda.Add(p.ID) // if the plan gets its former time back, the account does not change
+	}
+	if terms.FindAllowance(plans).Undelete == have.Keep {
+		return nil
 	}
 	return r.writer.alignUndeleteTime(ctx, p.ID)
 }
