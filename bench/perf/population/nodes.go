@@ -17,10 +17,10 @@ import (
 // newMessages is the number of messages that arrive between two backups.
 const newMessages = 200
 
-// measureStart kills and starts the only node. It measures the time until the node is ready, and the
-// IMAP greeting that follows at once.
+// measureStart kills and starts the only node. It measures the time until the node is ready, the
+// IMAP greeting that follows at once, and the time until the node has read all accounts.
 func (s *survey) measureStart(ctx context.Context) error {
-	var seconds, greetings []float64
+	var seconds, greetings, loaded []float64
 	for range s.options.Rounds {
 		if err := s.first.Kill(); err != nil {
 			return err
@@ -35,8 +35,13 @@ func (s *survey) measureStart(ctx context.Context) error {
 			return err
 		}
 		greetings = append(greetings, used)
+		if err := s.waitForAccounts(ctx); err != nil {
+			return err
+		}
+		loaded = append(loaded, time.Since(began).Seconds())
 	}
 	s.figures[startTime] = findMedian(seconds)
+	s.figures[loadedTime] = findMedian(loaded)
 	s.figures[greetingCPU] = findMedian(greetings)
 	return nil
 }

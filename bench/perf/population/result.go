@@ -39,6 +39,7 @@ const (
 	renewalsRefused = "renewals_refused"
 	renewalsTime    = "renewals_seconds"
 	startTime       = "start_seconds"
+	loadedTime      = "accounts_loaded_seconds"
 	joinTime        = "join_seconds"
 	rotationTime    = "rotation_seconds"
 	fullBackupTime  = "full_backup_seconds"
@@ -68,6 +69,7 @@ var rows = []struct {
 	{renewalsRefused, "80 renewals at once, refused", false},
 	{renewalsTime, "80 renewals at once, s", false},
 	{startTime, "a start until ready, s", false},
+	{loadedTime, "a start until plan list answers, s", false},
 	{joinTime, "a join, s", false},
 	{rotationTime, "a key rotation, s", false},
 	{fullBackupTime, "a full backup, s", false},

@@ -12,10 +12,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/miekg/dns"
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/stripe"
 )
@@ -154,6 +156,18 @@ func (s *site) waitReady(ctx context.Context, n *lab.Node) error {
 	return s.waitFor(ctx, n.Name+" to be ready", 20*time.Millisecond, func() (bool, error) {
 		status, err := n.AskSocket(ctx, http.MethodGet, "/readyz")
 		return err == nil && status == http.StatusOK, nil
+	})
+}
+
+// waitForAccounts waits until the first node can count the accounts of each plan. A node that is
+// ready may still be loading its account table.
+func (s *site) waitForAccounts(ctx context.Context) error {
+	return s.waitFor(ctx, "the account table", 20*time.Millisecond, func() (bool, error) {
+		_, err := s.admin.ListPlans(ctx, &adminpb.ListPlansRequest{})
+		if connect.CodeOf(err) == connect.CodeUnavailable {
+			return false, nil
+		}
+		return err == nil, err
 	})
 }
 

@@ -21,6 +21,9 @@ func (s *survey) measureParts(ctx context.Context) error {
 	if err := s.startFirst(ctx); err != nil {
 		return err
 	}
+	if err := s.waitForAccounts(ctx); err != nil {
+		return err
+	}
 	for _, p := range parts {
 		if len(s.options.Parts) > 0 && !slices.Contains(s.options.Parts, p.name) {
 			continue
