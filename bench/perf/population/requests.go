@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -122,7 +123,8 @@ func (s *survey) measureRenewalsAtOnce(ctx context.Context, subscribers int) err
 	err := s.recordTime(renewalsTime, func() error {
 		return runParallel(ctx, subscribers, subscribers, 1, func(ctx context.Context, i int) error {
 			err := s.renewSubscription(ctx, i, until)
-			if errors.Is(err, errUnavailable) {
+			// An overloaded node may close the connection without an answer.
+			if errors.Is(err, errUnavailable) || errors.Is(err, io.EOF) {
 				refused.Add(1)
 				return nil
 			}
