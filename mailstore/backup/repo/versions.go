@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -112,6 +113,10 @@ func Undelete(ctx context.Context, st Storage, before time.Time, reportProgress 
 		return Undeleted{}, err
 	}
 	w := &Writer{Repo: r}
+	// A prune can do without this file, but not with an unreadable one.
+	if err := w.removeIfPresent(ctx, replacedName); err != nil {
+		return Undeleted{}, err
+	}
 	return u.result, w.rewriteIndex(ctx)
 }
 
@@ -199,28 +204,41 @@ func (u *undeleter) countFile(counter *int) {
 	*counter++
 }
 
-// chooseVersion returns the newest content that fits the file's name, or else the oldest one.
+// chooseVersion returns the oldest content that fits the file's name, or else the oldest one. It
+// thus seldom reads a thief's versions, which may be huge, or encrypted so that the server refuses
+// to send them. Only the file "unused" changes, so there the newest one that fits is right.
 func (u *undeleter) chooseVersion(ctx context.Context, name string, contents []FileVersion) (FileVersion, error) {
-	oldest := len(contents) - 1
-	for _, v := range contents[:oldest] {
+	oldest := contents[len(contents)-1]
+	if len(contents) == 1 {
+		return oldest, nil
+	}
+	candidates := slices.Backward(contents)
+	if name == unusedName {
+		candidates = slices.All(contents)
+	}
+	var unreadErr error
+	for _, v := range candidates {
 		data, err := u.st.ReadVersion(ctx, name, v.ID)
 		if err != nil {
-			return FileVersion{}, err
-		}
-		if fitsName(name, data) {
+			unreadErr = err
+		} else if fitsName(name, data) {
 			return v, nil
 		}
 	}
-	return contents[oldest], nil
+	return oldest, unreadErr // the genuine version may be one that was not read
 }
 
-// fitsName reports whether data is a right content for a file, although an older one exists.
+// packNamesPattern matches a file that lists packs.
+var packNamesPattern = regexp.MustCompile(`^([0-9a-f]{64}\n)+$`)
+
+// fitsName reports whether data can be the content of a file.
 func fitsName(name string, data []byte) bool {
 	switch {
 	case name == configName:
-		return false // it is written once, and has no checksum
+		_, err := parseConfig(name, data)
+		return err == nil
 	case name == unusedName:
-		return true // each prune writes it
+		return packNamesPattern.Match(data)
 	case strings.HasPrefix(name, packFolder+"/"):
 		return name == packName(sha256.Sum256(data))
 	}

@@ -62,7 +62,21 @@ func (s *lockedStore) ListVersions(_ context.Context, prefix string) (map[string
 func (s *lockedStore) ReadVersion(_ context.Context, _, version string) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if string(s.contents[version]) == encryptedByThief {
+		return nil, ErrNoAnswer
+	}
 	return s.contents[version], nil
+}
+
+// encryptedByThief stands for an upload with the client's own key (SSE-C). The server refuses to
+// send it without that key.
+const encryptedByThief = "encrypted"
+
+func (s *lockedStore) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	if all, err := s.limitedStore.Read(ctx, name, 0, -1); err == nil && string(all) == encryptedByThief {
+		return nil, ErrNoAnswer
+	}
+	return s.limitedStore.Read(ctx, name, off, n)
 }
 
 func (s *lockedStore) RemoveVersion(_ context.Context, name, version string) error {
@@ -128,5 +142,45 @@ func TestUndelete(t *testing.T) {
 func TestUndeleteNeedsVersions(t *testing.T) {
 	if _, err := Undelete(t.Context(), newLimitedStore(), time.Now(), func(int, int) {}); !errors.Is(err, ErrNoVersions) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// TestUndeleteWithoutTime: the thief's versions are unreadable or useless, and no time tells them
+// apart. The next prune works, and still knows which dead bodies may stay.
+func TestUndeleteWithoutTime(t *testing.T) {
+	for _, content := range []string{encryptedByThief, "noise"} {
+		t.Run(content, func(t *testing.T) {
+			ctx, h, st := t.Context(), newHistory(t), newLockedStore()
+			bodies := h.addPack(st, 100, 100)
+			h.pull(st)
+			h.expunge(bodies[0])
+			h.pull(st)
+			h.prune(st, 0.05)
+			// The lifecycle rule erases the pruned snapshot.
+			maps.DeleteFunc(st.versions, func(_ string, v []FileVersion) bool { return v[0].IsMarker })
+			for name := range maps.Clone(st.files) {
+				noError(t, st.Write(ctx, name, []byte(content)))
+			}
+			_, err := Undelete(ctx, st, time.Time{}, func(int, int) {})
+			noError(t, err)
+			h.checkRepo(st)
+			if p := h.prune(st, 0.05); p.Unused != 100 {
+				t.Errorf("%+v", p)
+			}
+		})
+	}
+}
+
+// TestUndeleteAfterOriginalExpired: the thief's version of the file "repo" outlives the first one.
+// Another run must keep the copy that the earlier run has made.
+func TestUndeleteAfterOriginalExpired(t *testing.T) {
+	ctx, h, st := t.Context(), newHistory(t), newLockedStore()
+	h.pull(st)
+	noError(t, st.Write(ctx, configName, []byte("noise")))
+	for range 2 {
+		_, err := Undelete(ctx, st, time.Time{}, func(int, int) {})
+		noError(t, err)
+		h.checkRepo(st)
+		st.versions[configName] = st.versions[configName][:2]
 	}
 }
