@@ -354,7 +354,9 @@ func (d *decrypter) decryptBackup() {
 	if err != nil || len(damaged) > 0 {
 		d.t.Fatal(err, damaged)
 	}
-	for _, snapshot := range snapshots {
+	for _, listed := range snapshots {
+		snapshot, err := r.Find(ctx, listed.Short())
+		d.must(err)
 		opener, err := wire.NewOpener(identities, read(snapshot.Core.Head))
 		d.must(err)
 		for i, g := range snapshot.Core.Groups {

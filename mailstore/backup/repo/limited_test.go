@@ -13,8 +13,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"altmail.se/altmail/cluster/slowtest"
 )
 
 // limitedStore is a storage in memory with a quota, a policy and counters.
@@ -250,8 +248,7 @@ func TestPruneReadsEachPackOnce(t *testing.T) {
 // TestPruneKilled stops a prune before each of its changes, with and without room. The next ones
 // reach the same result, and do not rewrite the pack that may stay.
 func TestPruneKilled(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
-	const size = 1 << 20
+	const size = 32 << 10
 	h, start := newHistory(t), newLimitedStore()
 	one, two := h.addPack(start, 11, size), h.addPack(start, 11, size)
 	small, dead := h.addPack(start, 50, 100), h.addPack(start, 1, 100)
@@ -416,5 +413,48 @@ func TestPackNamesFormat(t *testing.T) {
 	noError(t, w.writePackNames(t.Context(), unusedName, packs))
 	if got := string(st.files["unused"]); got != want {
 		t.Errorf("got %q", got)
+	}
+}
+
+// TestPruneMakesRoomForLargePack: the most urgent pack does not fit until a later one is replaced.
+func TestPruneMakesRoomForLargePack(t *testing.T) {
+	const size = 10_000
+	h, st := newHistory(t), newLimitedStore()
+	large, small := h.addPack(st, 6, size), h.addPack(st, 10, size)
+	h.expunge(large[0]) // no snapshot lists it, so its pack must go
+	h.pull(st)
+	h.expunge(small[1:]...)
+	h.pull(st)
+	st.quota = st.countBytes() + 2*size
+	h.prune(st, 0.05)
+	h.checkRepo(st)
+	if st.countBytes() > 7*size {
+		t.Errorf("%d bytes are left", st.countBytes())
+	}
+}
+
+// TestSnapshotsHoldNoChunks: the ids take megabytes for each of hundreds of snapshots.
+func TestSnapshotsHoldNoChunks(t *testing.T) {
+	h, st := newHistory(t), newLimitedStore()
+	h.pull(st)
+	all, _, err := h.checkMail(st).Snapshots(t.Context())
+	noError(t, err)
+	for _, part := range all[0].Parts {
+		if part.Chunks != nil {
+			t.Errorf("%d bytes of ids stay in memory", len(part.Chunks))
+		}
+	}
+}
+
+func TestVerifyCountsDamagedChunk(t *testing.T) {
+	h, st := newHistory(t), newLimitedStore()
+	h.pull(st)
+	r := h.checkMail(st)
+	s, err := r.Find(t.Context(), "latest")
+	noError(t, err)
+	at := r.objects[object{KindSealed, IDs(s.Parts[0].Chunks)[0]}]
+	st.files[packName(r.packs[at.pack])][at.off]++
+	if v := verify(t, r, true); v.Incomplete[s.Name] != 1 {
+		t.Errorf("%+v", v)
 	}
 }

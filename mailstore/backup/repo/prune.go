@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -236,7 +237,8 @@ func (p *pruner) removeReplaced(ctx context.Context) error {
 }
 
 // repackAll replaces the packs of the plan. Each batch fits into one new pack. If the storage has no
-// room for that, the batches get smaller, down to the live objects of a single old pack.
+// room for that, the batches get smaller, down to the live objects of a single old pack. If even
+// those do not fit, the packs with the fewest live bytes go first, and make room for the others.
 func (p *pruner) repackAll(ctx context.Context, reportProgress func(done, all int)) error {
 	packs := p.todo.repack
 	limit := int64(packSize)
@@ -248,9 +250,15 @@ func (p *pruner) repackAll(ctx context.Context, reportProgress func(done, all in
 			end++
 		}
 		err := p.repackBatch(ctx, packs[start:end])
-		if errors.Is(err, ErrFull) && !p.keepsVersions && end-start > 1 {
+		isFull := errors.Is(err, ErrFull) && !p.keepsVersions
+		if isFull && end-start > 1 {
 			p.wasFull = true
 			limit = size/2 - 1
+			continue
+		}
+		if isFull && !slices.IsSortedFunc(packs[start:], compareByLiveBytes) {
+			p.wasFull = true
+			slices.SortStableFunc(packs[start:], compareByLiveBytes)
 			continue
 		}
 		if err != nil {
@@ -264,6 +272,8 @@ func (p *pruner) repackAll(ctx context.Context, reportProgress func(done, all in
 	}
 	return nil
 }
+
+func compareByLiveBytes(a, b *packUse) int { return cmp.Compare(a.liveBytes, b.liveBytes) }
 
 // parallelPacks is how many packs a prune downloads at once.
 const parallelPacks = 4

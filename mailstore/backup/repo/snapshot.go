@@ -236,8 +236,14 @@ func lastSnapshotUntil(all []*Snapshot, t time.Time) (s *Snapshot) {
 }
 
 // Snapshots reads all snapshots, oldest first. bad holds the errors of unreadable
-// ones, by file.
+// ones, by file. It leaves out Parts.Chunks, which can take many megabytes in each of hundreds of
+// snapshots. Find and At return whole snapshots.
 func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]error, err error) {
+	return r.scanSnapshots(ctx, func(*Snapshot) {})
+}
+
+// scanSnapshots is Snapshots, and calls visit for each readable one while it still has its chunks.
+func (r *Repo) scanSnapshots(ctx context.Context, visit func(*Snapshot)) (out []*Snapshot, bad map[string]error, err error) {
 	files, err := r.st.List(ctx, snapshotFolder)
 	if err != nil {
 		return nil, nil, err
@@ -256,6 +262,10 @@ func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]e
 		case err != nil:
 			bad[snapshotFolder+"/"+f.Name] = err
 		default:
+			visit(s)
+			for i := range s.Parts {
+				s.Parts[i].Chunks = nil
+			}
 			out = append(out, s)
 		}
 		return nil
@@ -312,7 +322,12 @@ func (r *Repo) At(ctx context.Context, t time.Time) (s, next *Snapshot, err erro
 	next = nextSnapshot(all, s)
 	switch {
 	case next != nil && !next.Time().Before(t):
-		return s, next, nil
+		s, err = r.readSnapshot(ctx, s.Name)
+		if err != nil {
+			return nil, nil, err
+		}
+		next, err = r.readSnapshot(ctx, next.Name)
+		return s, next, err
 	case s == all[len(all)-1]:
 		return nil, nil, fmt.Errorf("%w: the newest snapshot is from %s", ErrMissing, s.Time().Format(time.RFC3339))
 	}
@@ -351,11 +366,11 @@ func (r *Repo) Find(ctx context.Context, what string) (*Snapshot, error) {
 		return nil, fmt.Errorf("%w: the repository has no readable snapshot", ErrMissing)
 	}
 	if what == "" || what == "latest" {
-		return all[len(all)-1], nil
+		return r.readSnapshot(ctx, all[len(all)-1].Name)
 	}
 	if t, ok := ParseTime(what); ok {
 		if s := lastSnapshotUntil(all, t); s != nil {
-			return s, nil
+			return r.readSnapshot(ctx, s.Name)
 		}
 		return nil, fmt.Errorf("%w: no snapshot is that old", ErrMissing)
 	}
@@ -371,5 +386,5 @@ func (r *Repo) Find(ctx context.Context, what string) (*Snapshot, error) {
 	if found == nil {
 		return nil, fmt.Errorf("%w: no snapshot %q; see altmail backup list", ErrMissing, what)
 	}
-	return found, nil
+	return r.readSnapshot(ctx, found.Name)
 }

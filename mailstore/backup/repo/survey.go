@@ -67,13 +67,18 @@ func (w *Writer) surveyPacks(ctx context.Context, leave []*Snapshot) (*survey, e
 
 // findLiveObjects fills s.live. All snapshots that stay must be readable.
 func (w *Writer) findLiveObjects(ctx context.Context, s *survey, leave []*Snapshot) error {
-	snaps, bad, err := w.Snapshots(ctx)
-	if err != nil {
-		return err
-	}
 	leaves := map[string]bool{}
 	for _, snap := range leave {
 		leaves[snap.Name] = true
+	}
+	keep := func(k Kind, id ID, _ bool) { s.live[object{k, id}] = nil }
+	snaps, bad, err := w.scanSnapshots(ctx, func(snap *Snapshot) {
+		if !leaves[snap.Name] {
+			w.forEachChunk(snap, keep)
+		}
+	})
+	if err != nil {
+		return err
 	}
 	for name, err := range bad {
 		if !leaves[name] {
@@ -82,7 +87,6 @@ func (w *Writer) findLiveObjects(ctx context.Context, s *survey, leave []*Snapsh
 		}
 	}
 	snaps = slices.DeleteFunc(snaps, func(snap *Snapshot) bool { return leaves[snap.Name] })
-	keep := func(k Kind, id ID, _ bool) { s.live[object{k, id}] = nil }
 	for _, snap := range snaps {
 		if err := w.forEachNeeded(ctx, snap, keep); err != nil {
 			return fmt.Errorf("cannot determine which data %s needs (%w); remove that file if you do not need the snapshot",

@@ -141,6 +141,9 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 			c.countGroup(ctx, s, group)
 		}
 	}
+	if err := c.countChunks(ctx, snaps); err != nil {
+		return nil, err
+	}
 	return c.missing, ctx.Err()
 }
 
@@ -193,7 +196,23 @@ func (c *missingCounter) countHeadAndLogs(s *Snapshot, all []*Snapshot) {
 	}
 }
 
-// countGroup checks a snapshot's objects of the group that is selected.
+// countChunks reads the snapshots again, for the ids of their chunks, and checks those.
+func (c *missingCounter) countChunks(ctx context.Context, snaps []*Snapshot) error {
+	read := func(s *Snapshot) (*Snapshot, error) { return c.repo.readSnapshot(ctx, s.Name) }
+	return readConcurrently(ctx, snaps, read, func(s, whole *Snapshot, err error) error {
+		if isLoss(err) {
+			c.missing[s]++ // Verify finds out whether a prune has removed it
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		c.repo.forEachChunk(whole, func(k Kind, id ID, here bool) { c.countObject(s, object{k, id}, here) })
+		return nil
+	})
+}
+
+// countGroup checks a snapshot's lists and bodies of the group that is selected.
 func (c *missingCounter) countGroup(ctx context.Context, s *Snapshot, group uint32) {
 	count := func(k Kind, id ID, here bool) { c.countObject(s, object{k, id}, here) }
 	for i, part := range s.Parts {

@@ -378,6 +378,7 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 		}
 		w.forEachInPart(read.Parts[i], bodies, count)
 	}
+	w.forEachChunk(read, count)
 	w.forEachLogObject(read, count)
 	if lost > 0 {
 		return fmt.Errorf("%w: %d objects of the snapshot", ErrMissing, lost)
@@ -390,7 +391,7 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	return nil
 }
 
-// forEachNeeded calls fn for every object that a snapshot needs. An unreadable list is
+// forEachNeeded calls fn for the head, the lists and the bodies of a snapshot. An unreadable list is
 // reported as missing and also causes an error.
 func (r *Repo) forEachNeeded(ctx context.Context, s *Snapshot, fn func(k Kind, id ID, here bool)) error {
 	fn(KindSealed, s.Core.Head, r.Has(KindSealed, s.Core.Head))
@@ -403,11 +404,17 @@ func (r *Repo) forEachNeeded(ctx context.Context, s *Snapshot, fn func(k Kind, i
 	return errors.Join(errs...)
 }
 
-// forEachInPart calls fn for every object of one group, whose bodies are selected.
-func (r *Repo) forEachInPart(p Parts, bodies []Body, fn func(k Kind, id ID, here bool)) {
-	for _, id := range IDs(p.Chunks) {
-		fn(KindSealed, id, r.Has(KindSealed, id))
+// forEachChunk calls fn for the chunks of a whole snapshot, which is not one from Snapshots.
+func (r *Repo) forEachChunk(s *Snapshot, fn func(k Kind, id ID, here bool)) {
+	for _, p := range s.Parts {
+		for _, id := range IDs(p.Chunks) {
+			fn(KindSealed, id, r.Has(KindSealed, id))
+		}
 	}
+}
+
+// forEachInPart calls fn for the lists and bodies of one group, whose bodies are selected.
+func (r *Repo) forEachInPart(p Parts, bodies []Body, fn func(k Kind, id ID, here bool)) {
 	for _, id := range IDs(p.Lists) {
 		fn(KindList, id, r.Has(KindList, id))
 	}
