@@ -3,6 +3,7 @@ package imap
 import (
 	"crypto/rand"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"slices"
 	"strings"
@@ -10,7 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -126,24 +129,29 @@ func TestOffloadedMailIsIndexed(t *testing.T) {
 	}
 }
 
+// holdLaterReads lets the store answer the next read, and the later ones only when count have arrived.
+func holdLaterReads(store *offloadtest.Store, count int) {
+	first, all := store.CountReads()+1, make(chan struct{})
+	release := sync.OnceFunc(func() { close(all) })
+	store.SetFault(func(_ http.ResponseWriter, r *http.Request) bool {
+		if n := store.CountReads(); n >= first+count {
+			release()
+		} else if offloadtest.IsRead(r) && n > first {
+			select {
+			case <-all:
+			case <-r.Context().Done():
+			}
+		}
+		return false
+	})
+}
+
 // TestOffloadedMailIsReadAhead lets the store answer only when eight requests wait.
 func TestOffloadedMailIsReadAhead(t *testing.T) {
 	for _, cmd := range []string{"FETCH 1:* BODY.PEEK[]", "FETCH 1:* BODY.PEEK[TEXT]<0.2>", "SEARCH BODY needle"} {
 		t.Run(cmd, func(t *testing.T) {
 			_, c, store := newOffloadedKit(t, storetest.Options{}, slices.Repeat([]string{"Subject: old\r\n\r\ntext\r\n"}, 9)...)
-			first, all := store.CountReads()+1, make(chan struct{})
-			release := sync.OnceFunc(func() { close(all) })
-			store.SetFault(func(_ http.ResponseWriter, r *http.Request) bool {
-				if n := store.CountReads(); n == first+8 {
-					release()
-				} else if offloadtest.IsRead(r) && n > first {
-					select {
-					case <-all:
-					case <-r.Context().Done():
-					}
-				}
-				return false
-			})
+			holdLaterReads(store, 8)
 			c.ok(cmd)
 		})
 	}
@@ -188,5 +196,63 @@ func TestScatteredReadsTakeOneRequestEach(t *testing.T) {
 	}
 	if n := store.CountReads() - before; n != 4 {
 		t.Errorf("%d requests for 4 messages", n)
+	}
+}
+
+// TestReadAheadOfLockedMail checks that the bodies which the owner's session has read ahead are of
+// no use to a session without the key.
+func TestReadAheadOfLockedMail(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
+	t.Parallel()
+	k := newKit(t, func(c *Config) {
+		a, err := auth.New(c.Lookup, 2, nil, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Logins.Auth = a
+	})
+	for uid := 1; uid <= 4; uid++ {
+		k.deliver("INBOX", fmt.Sprintf("Subject: old\r\n\r\ntext %d\r\n", uid))
+	}
+	keyless := k.login("alice")
+	keyless.ok("SELECT INBOX")
+	if _, _, err := k.stack.Commit.LockAccount(t.Context(), k.alice, []byte("secret")); err != nil {
+		t.Fatal(err)
+	}
+	store := k.offloadEverything()
+	owner := k.dial()
+	owner.extraWait = 3 * time.Minute // the login derives the key, which is slow on a loaded machine
+	owner.line()
+	owner.ok("LOGIN alice@example.org secret")
+	owner.ok("SELECT INBOX")
+	before := store.CountReads()
+	owner.ok("FETCH 1 BODY.PEEK[]")
+	owner.ok("FETCH 2 BODY.PEEK[]")
+	store.AwaitReads(before + 4)
+
+	keyless.gets("FETCH 3 BODY.PEEK[]", "NO [NOPERM]")
+	if got := owner.ok("FETCH 3 BODY.PEEK[]"); !strings.Contains(strings.Join(got, ""), "text 3") {
+		t.Errorf("got %q", got)
+	}
+}
+
+// TestCopyToOtherAccountReadsAhead lets the store send the later messages only when it has the
+// requests for all.
+func TestCopyToOtherAccountReadsAhead(t *testing.T) {
+	var messages []string
+	for i := range 5 {
+		messages = append(messages, fmt.Sprintf("Subject: old\r\n\r\ntext %d\r\n", i))
+	}
+	k, alice, store := newOffloadedKit(t, storetest.Options{}, messages...)
+	alice.ok("SETACL INBOX bob@example.org lr")
+	bob := k.login("bob")
+	bob.ok(`SELECT "Other Users/alice@example.org/INBOX"`)
+	holdLaterReads(store, len(messages)-1)
+	bob.ok("COPY 1:5 INBOX")
+	bob.ok("SELECT INBOX")
+	for i, raw := range messages {
+		if got := bob.ok(fmt.Sprintf("FETCH %d BODY.PEEK[]", i+1)); !strings.Contains(strings.Join(got, ""), raw) {
+			t.Errorf("message %d: %q", i+1, got)
+		}
 	}
 }
