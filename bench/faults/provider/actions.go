@@ -67,6 +67,7 @@ var actions = []action{
 	{"export preserved", 3, (*run).verifyAllPreserved, nil, global},
 
 	{"pay", 3, (*run).recordPayment, (*account).isUnpaid, 0},
+	{"find customer", 2, (*run).findCustomer, nil, 0},
 	{"stop paying", 2, (*run).stopPaying, nil, 0},
 	{"sign up again", 2, (*run).repeatSignUp, (*account).isUnpaid, 0},
 	{"stranger signs up", 4, (*run).admitStranger, nil, global},
@@ -91,5 +92,6 @@ var actions = []action{
 	{"kill all", 1, (*run).killAllNodes, nil, global | outage},
 	{"replace node", 1, (*run).replaceNode, nil, global | whole},
 	{"backup", 2, (*run).drillBackup, nil, global},
+	{"prune", 1, (*run).pruneBackup, nil, global},
 	{"restore", 5, (*run).restoreCluster, nil, global | whole | quiet | outage},
 }

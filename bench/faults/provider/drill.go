@@ -11,6 +11,37 @@ func (r *run) drillBackup(*account) error {
 	if err != nil {
 		return err
 	}
+	return r.drillNewest()
+}
+
+// pruneBackup pulls a snapshot, removes the older ones, and checks that it is still complete.
+func (r *run) pruneBackup(*account) error {
+	err := r.pullBackup(nil)
+	if err != nil {
+		return err
+	}
+	maxUnused := pickOne(r, []string{"0", "5%", "50%"})
+	r.noteStep("at most %s unused", maxUnused)
+	for range 2 { // the second prune removes the packs that the first has replaced
+		result, err := r.cluster.Run(r.ctx, "", "backup", "prune", "--repo", r.findRepository(),
+			"--keep-daily", "1", "--max-unused", maxUnused)
+		if err != nil {
+			return err
+		}
+		err = expectCode(result, 0)
+		if err != nil {
+			return err
+		}
+	}
+	b := &r.backups
+	b.snapshots = b.snapshots[len(b.snapshots)-1:]
+	b.moments = nil
+	b.incomplete = nil
+	return r.drillNewest()
+}
+
+// drillNewest checks that a drill of the newest snapshot reads all mail of the model.
+func (r *run) drillNewest() error {
 	result, err := r.cluster.Run(r.ctx, "", "backup", "drill", "--repo", r.findRepository(),
 		"--identity", r.backups.identity, "--temp-dir", r.Dir, "--json")
 	if err != nil {

@@ -28,6 +28,7 @@ type shownAccount struct {
 	ClosedBy         string
 	Locked           bool
 	Plan             string
+	Customer         string
 	Renews           bool
 	PaymentReference string
 	UsedMessages     int `json:",string"`
@@ -48,6 +49,35 @@ func (r *run) showAccount(a *account) (shownAccount, error) {
 		return shown, fmt.Errorf("ShowAccount gets %d: %s", status, answer)
 	}
 	return shown, json.Unmarshal(answer, &shown)
+}
+
+// findCustomer checks that the account table of the step's node agrees with an account's stored records.
+func (r *run) findCustomer(a *account) error {
+	// An automatic step may come between the two calls.
+	return r.awaitSuccess("the customer's list", func() error {
+		shown, err := r.showAccount(a)
+		if err != nil || shown.isErased() || shown.Customer == "" {
+			return err
+		}
+		status, answer, err := r.callAPI("ListAccounts", fields{"customer": shown.Customer, "brief": true})
+		if err != nil {
+			return err
+		}
+		var list struct{ Accounts []shownAccount }
+		err = json.Unmarshal(answer, &list)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(list.Accounts, shown.hasSameProfile) {
+			return fmt.Errorf("ListAccounts gets %d: %s; want %+v", status, answer, shown)
+		}
+		return nil
+	})
+}
+
+func (s shownAccount) hasSameProfile(other shownAccount) bool {
+	hasSameTerms := s.Plan == other.Plan && s.PaidUntil == other.PaidUntil && s.Step == other.Step && s.ClosedBy == other.ClosedBy
+	return hasSameTerms && s.Status == other.Status && slices.Equal(s.Addresses, other.Addresses)
 }
 
 // observeAccounts waits until the cluster has taken the automatic steps that are due, checks that
