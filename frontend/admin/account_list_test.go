@@ -68,8 +68,12 @@ func TestBriefListAgreesWithFull(t *testing.T) {
 	before := srv.c.Lookup.Stats()
 	brief := listPages(t, srv, &adminpb.ListAccountsRequest{Brief: true, Limit: 3})
 	after := srv.c.Lookup.Stats()
-	statetest.Equal(t, "opened accounts", after.Hits+after.Misses, before.Hits+before.Misses)
-	statetest.Equal(t, "accounts", []int{len(full), len(brief)}, []int{8, 8})
+	if opened := after.Hits + after.Misses - before.Hits - before.Misses; opened != 0 {
+		t.Errorf("the brief list opened %d accounts", opened)
+	}
+	if len(full) != 8 || len(brief) != 8 {
+		t.Fatalf("the lists have %d and %d accounts, want 8", len(full), len(brief))
+	}
 	for i, a := range full {
 		want := &adminpb.Account{
 			Id: a.Id, Addresses: a.Addresses, Status: a.Status, Group: a.Group, Locked: a.Locked,
@@ -98,7 +102,9 @@ func TestListFilters(t *testing.T) {
 			names = append(names, name)
 		}
 		slices.Sort(names)
-		statetest.Equal(t, "accounts", fmt.Sprint(names), want)
+		if fmt.Sprint(names) != want {
+			t.Errorf("accounts %v, want %s", names, want)
+		}
 	}
 	page, err := srv.ListAccounts(provision.ForToken(t.Context(), nil), &adminpb.ListAccountsRequest{Customer: "concealed", Limit: 1, Brief: true})
 	if err != nil || proto.Size(page) > 0 {

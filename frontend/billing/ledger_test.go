@@ -41,7 +41,7 @@ func TestStoredFormats(t *testing.T) {
 	for want, value := range map[string]any{
 		`{"secrets":["s"],"theft":1}`: endpoint{[]string{"s"}, 1},
 		`{"subscriptions":["sub"],"customers":["cus"],"payment_intents":["pi"]}`: lookup.StripeIDs{
-			[]string{"sub"}, []string{"cus"}, []string{"pi"},
+			Subscriptions: []string{"sub"}, Customers: []string{"cus"}, PaymentIntents: []string{"pi"},
 		},
 		`{"subscriptions":[{"id":"sub","customer":"cus","changed":T,"stopped":true,"ended":true}],` +
 			`"payments":[{"id":"in","customer":"cus","subscription":"sub","payment_intent":"pi","plan":"p","start":T,` +
