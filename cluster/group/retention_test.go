@@ -1,6 +1,7 @@
 package group
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -180,5 +181,33 @@ func TestKeepForCentury(t *testing.T) {
 	const century = 36500 * 24 * time.Hour // the most that store.erase_within takes in days
 	if got := (&Tuning{EraseWithin: century}).keepFor(); got < century/4 {
 		t.Errorf("got %s", got)
+	}
+}
+
+// A trim that must flush the log first blocks all appends meanwhile.
+func TestTrimNeedsNoFlush(t *testing.T) {
+	w := newWorld(t, 1, fastTuning())
+	n := w.nodes[0]
+	n.open(true, true)
+	w.leader()
+	value := strings.Repeat("x", 4<<10)
+	write := func(bytes int) {
+		for range bytes / len(value) {
+			n.must("set k %s", value)
+		}
+	}
+	write(keptFloor - 2*sizeStepBytes)
+	w.eventually("a flush before any entry may go", func() bool { return n.g.store.Stats().Flushes > 0 })
+	write(keptFloor / 2)
+
+	before := n.g.store.Stats().Flushes
+	if err := n.g.Trim(); err != nil {
+		t.Fatal(err)
+	}
+	if first, err := n.g.store.FirstIndex(); err != nil || first < minTrailing {
+		t.Fatalf("the log begins at %d: %v", first, err)
+	}
+	if n.g.store.Stats().Flushes != before {
+		t.Error("the trim has flushed the log")
 	}
 }

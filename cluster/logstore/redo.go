@@ -25,10 +25,16 @@ const (
 	redoHeader  = 1 + 4 + 8             // version, count, index of the first
 	redoEntry   = 8 + 8 + 4 + 1 + 4     // term, seconds, nanoseconds, type, size
 	maxRedo     = 1 << 20               // a larger batch goes straight to the file
-	flushBytes  = 2 << 20               // pending records go to the file at this size,
-	flushCount  = 4096                  // or this number,
-	maxPending  = 8 << 20               // and StoreLogs waits for that at this size
 	pendingCost = entryCost + redoEntry // overhead per entry
+)
+
+// Pending records go to the file at flushBytes or flushCount, and StoreLogs waits for that at maxPending
+// bytes. flushBytes is less than the 1 MiB that a group keeps when it trims its log. Otherwise a usual
+// trim would have to flush, which blocks StoreLogs.
+const (
+	flushBytes = 896 << 10
+	flushCount = 4096
+	maxPending = 8 << 20
 )
 
 // redo tracks the records that are in the journal but not yet in the file.
