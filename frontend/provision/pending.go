@@ -22,7 +22,7 @@ const pendingRefresh = 24 * time.Hour
 
 // Pending is an account that is closed or preserved, or that non-payment is going to close.
 type Pending struct {
-	Address   string
+	Address   string // the account's id if its addresses are damaged
 	PaidUntil time.Time
 	Step      string // of non-payment, or empty
 	ClosedBy  string // operator, user, non-payment, sign-up, or empty
@@ -74,15 +74,21 @@ func (s *Closures) describePending(now Situation, p lookup.Profile, t lookup.Ter
 		return Pending{}, false
 	}
 	i := p.BuildInfo()
-	if len(i.Addresses) == 0 {
+	if len(i.Addresses) == 0 && p.IsErased() {
 		return Pending{}, false
 	}
 	outlook := s.Terms.findOutlook(now, i, t)
 	if t.Closure.By != "" && t.IsPreserved() {
 		outlook = Outlook{Obstacle: explainPreservation(t)}
 	}
+	address := p.ID.String()
+	if len(i.Addresses) > 0 {
+		address = i.Addresses[0]
+	} else {
+		outlook.Obstacle = "its addresses are damaged; run: altmail check"
+	}
 	return Pending{
-		Address:        i.Addresses[0],
+		Address:        address,
 		PaidUntil:      t.PaidUntil,
 		Step:           t.Unpaid.Step.String(),
 		ClosedBy:       t.Closure.By,
