@@ -133,48 +133,37 @@ func (s *Plans) ApplyPlans(ctx context.Context, ids []mailstore.AccountID) error
 		}
 		job.ReportProgress(ctx)
 		accounts.Go(func() error {
-			return boundary.Run(boundary.Job, func() error { return s.applyCurrentPlan(ctx, id) })
+			return boundary.Run(boundary.Job, func() error { return s.applyUnlessErased(ctx, id) })
 		})
 	}
 	return accounts.Wait()
 }
 
-// applyCurrentPlan calls ApplyPlan with an account's stored terms, unless it has no plan any more.
-func (s *Plans) applyCurrentPlan(ctx context.Context, id mailstore.AccountID) error {
+// applyUnlessErased is ApplyPlan with a time limit, for an account that may be gone.
+func (s *Plans) applyUnlessErased(ctx context.Context, id mailstore.AccountID) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	t, err := s.Directory.readTerms(ctx, id)
-	if err == nil && t.Plan != "" {
-		err = s.ApplyPlan(ctx, id, t)
-	}
-	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+	if err := s.ApplyPlan(ctx, id); err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	return nil
 }
 
-// ApplyPlan copies the changed values of an account's plan to the account.
-func (s *Plans) ApplyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
-	p, err := s.findPlan(t.Plan)
-	if err != nil {
-		return err
-	}
-	if t.Copied == ListCopied(p) {
-		return nil
-	}
-	// The mail group comes first, because nothing would repeat this step later.
-	if p.Undelete != t.Copied.Undelete {
-		if err := s.Commit.UpdateMailGroup(ctx, id); err != nil {
-			return err
-		}
-	}
+// ApplyPlan copies the changed values of an account's plan, if it has one, to the account.
+func (s *Plans) ApplyPlan(ctx context.Context, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		if c.Terms.Plan != t.Plan {
+		if c.Terms.Plan == "" {
 			return nil
 		}
-		p, err := s.findPlan(t.Plan)
+		p, err := s.findPlan(c.Terms.Plan)
 		if err != nil {
 			return err
+		}
+		// The mail group comes first, because nothing would repeat this step later.
+		if p.Undelete != c.Terms.Copied.Undelete {
+			if err := s.Commit.UpdateMailGroup(ctx, id); err != nil {
+				return err
+			}
 		}
 		if c.QuotaBytes == c.Terms.Copied.Quota { // otherwise the operator has set the account's own
 			c.QuotaBytes = p.Quota

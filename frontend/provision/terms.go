@@ -186,7 +186,7 @@ func (s *Terms) SetTerms(ctx context.Context, address string, ch TermsChange) (n
 				" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
 		}
 		if t.Plan != "" && ch.Plan != "" { // it may have been removed or changed meanwhile
-			if err := s.Plans.ApplyPlan(ctx, id, t); err != nil {
+			if err := s.Plans.ApplyPlan(ctx, id); err != nil {
 				return err
 			}
 		}
