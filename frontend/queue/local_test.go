@@ -16,7 +16,7 @@ import (
 func TestNewLocalDomain(t *testing.T) {
 	slowtest.SkipUnlessEnabled(t)
 	for _, domain := range []string{"moved.example", "null.example"} {
-		s := storetest.NewWith(t, storetest.Options{Timeout: time.Minute, MaxAge: time.Nanosecond})
+		s := storetest.NewWith(t, storetest.Options{MaxAge: time.Nanosecond})
 		w := &world{T: t, s: s, anna: s.Account("anna@example.org", "secret")}
 		w.sendTo(1, "bo@"+domain)
 		dir := s.Solo(cluster.Directory)

@@ -91,7 +91,7 @@ func (c client) Send(ctx context.Context, _ *smtpclient.Destination, m *smtpclie
 }
 
 func newWorld(t *testing.T) *world {
-	s := storetest.NewWith(t, storetest.Options{Timeout: time.Minute, GiveUp: time.Millisecond})
+	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})
 	return &world{T: t, s: s, anna: s.Account("anna@example.org", "secret")}
 }
 

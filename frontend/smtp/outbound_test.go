@@ -37,7 +37,7 @@ type provider struct {
 }
 
 func newProvider(t *testing.T) *provider {
-	s := storetest.NewWith(t, storetest.Options{Timeout: time.Minute, GiveUp: time.Millisecond, TraceFor: func() time.Duration { return time.Hour }})
+	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond, TraceFor: func() time.Duration { return time.Hour }})
 	return &provider{T: t, s: s, anna: s.Account("anna@here.example", "secret"), bo: s.Account("bo@here.example", "secret")}
 }
 

@@ -31,9 +31,7 @@ type locked struct {
 }
 
 func newLocked(t *testing.T, messages int) *locked {
-	// Some tests hash a lock's password inside another proposal. That takes seconds
-	// under the race detector.
-	l := &locked{t: t, s: storetest.NewWith(t, storetest.Options{Timeout: 2 * time.Minute})}
+	l := &locked{t: t, s: storetest.New(t)}
 	l.id = l.s.AddAccount("anna@example.org", "first secret")
 	l.deliver(messages)
 	return l

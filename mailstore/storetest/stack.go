@@ -61,10 +61,11 @@ type Stack struct {
 
 // Options change what a stack is made of.
 type Options struct {
-	// Timeout is the timeout of the read and write APIs. Default: 5 s.
+	// Timeout is the timeout of the read and write APIs. Default: two minutes, so that tests do not
+	// depend on their speed.
 	Timeout time.Duration
-	// GiveUp limits the wait for a missing majority; by default, until the caller's
-	// context ends. It does not limit operations while a majority exists.
+	// GiveUp limits the wait for a missing majority; it does not limit operations while a majority
+	// exists. Default: 5 s.
 	GiveUp time.Duration
 	// HandoffTimeout is commit.Config's.
 	HandoffTimeout time.Duration
@@ -105,12 +106,13 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	if opts.FS == nil {
 		opts.FS = vfs.NewMem()
 	}
+	opts.Timeout = cmp.Or(opts.Timeout, 2*time.Minute)
 	s.openRing()
 	s.openState(opts.FS)
 	s.openBodies(opts.FS)
 	s.openGroups()
 	for _, g := range s.groups {
-		g.giveUp = opts.GiveUp
+		g.giveUp = cmp.Or(opts.GiveUp, 5*time.Second)
 	}
 	s.Offload = offload.New(s.OffloadConfig())
 	read := lookup.Bodies(s.Offload)

@@ -34,7 +34,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T, script string) *world {
-	w := &world{T: t, s: storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond, Timeout: time.Minute})}
+	w := &world{T: t, s: storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})}
 	w.a = w.s.Account("anna@example.org", "secret")
 	w.runner = delivery.New(delivery.Config{
 		Lookup: w.s.Lookup,

@@ -32,7 +32,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{T: t, Stack: storetest.NewWith(t, storetest.Options{Timeout: 2 * time.Minute, GiveUp: time.Millisecond})}
+	w := &world{T: t, Stack: storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})}
 	w.anna, w.bo = w.Account("anna@example.org", "secret"), w.Account("bo@example.org", "secret")
 	out := &commit.Outgoing{Account: w.anna.ID(), Node: cluster.NodeID{1}}
 	out.From, out.To = "anna@example.org", []mailstore.Addressee{{Address: friend}}
