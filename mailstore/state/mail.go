@@ -117,7 +117,7 @@ func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 	}
 	m := &Mail{db: db, fresh: make(map[mailstore.BodyID]uint64)}
 	m.clearCaches()
-	m.Cache(tabAccount, tabMailbox, tabMessage)
+	m.Cache(tabAccount, tabMailbox, tabMessage, tabModSeq)
 	m.Track(AccountTables...)
 	if err := m.Init(db, g, m, tables); err != nil {
 		return nil, err
