@@ -1,6 +1,7 @@
 package config
 
 import (
+	"bytes"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -88,7 +89,11 @@ func (c *Config) CheckReplacement(old, next *x509.Certificate, now time.Time) er
 	return nil
 }
 
-// isSelfSigned reports whether a certificate is signed by its own key.
+// isSelfSigned reports whether a certificate is its own issuer, and signed by its own key (RFC 5280
+// section 3.2).
 func isSelfSigned(leaf *x509.Certificate) bool {
+	if !bytes.Equal(leaf.RawIssuer, leaf.RawSubject) {
+		return false
+	}
 	return leaf.CheckSignature(leaf.SignatureAlgorithm, leaf.RawTBSCertificate, leaf.Signature) == nil
 }
