@@ -127,7 +127,7 @@ type packedProfile struct {
 	references          []uint32 // see referenceIndex
 }
 
-func (p *packedProfile) unpack(id mailstore.AccountID) Profile {
+func (p *packedProfile) unpackProfile(id mailstore.AccountID) Profile {
 	return Profile{
 		ID:        id,
 		Class:     p.class.Value(),
@@ -140,7 +140,7 @@ func (p *packedProfile) unpack(id mailstore.AccountID) Profile {
 // profileDamage says which parts of an account could not be read.
 type profileDamage struct{ addresses, terms, others error }
 
-func (d profileDamage) join() error { return errors.Join(d.addresses, d.terms, d.others) }
+func (d profileDamage) joinErrors() error { return errors.Join(d.addresses, d.terms, d.others) }
 
 // loadedProfile is a Profile as it comes from the directory.
 type loadedProfile struct {
@@ -149,7 +149,7 @@ type loadedProfile struct {
 	damage     profileDamage
 }
 
-func (p *loadedProfile) pack() *packedProfile {
+func (p *loadedProfile) packProfile() *packedProfile {
 	return &packedProfile{
 		class:      unique.Make(p.Class),
 		addresses:  p.addresses,

@@ -198,7 +198,7 @@ func (r *Reader) loadProfiles(ids []mailstore.AccountID) error {
 		if err != nil {
 			p.damage = profileDamage{addresses: err, terms: err}
 		}
-		err = p.damage.join()
+		err = p.damage.joinErrors()
 		if isReadFailure(err) {
 			return err
 		}
@@ -208,7 +208,7 @@ func (r *Reader) loadProfiles(ids []mailstore.AccountID) error {
 			delete(t.damaged, id)
 			t.recoveries++
 		}
-		t.replaceProfile(id, p.pack())
+		t.replaceProfile(id, p.packProfile())
 	}
 	return nil
 }
@@ -286,7 +286,7 @@ func (r *Reader) RecallProfile(id mailstore.AccountID) (Profile, bool) {
 	if p == nil {
 		return Profile{ID: id, Class: Class{Status: Closed}}, false
 	}
-	return p.unpack(id), true
+	return p.unpackProfile(id), true
 }
 
 // FindClass returns the accounts whose class matches, in no order, as this node knows them. It passes

@@ -33,7 +33,7 @@ func TestMemoryOfAnAccount(t *testing.T) {
 		if !p.hasAllTerms {
 			t.Fatal("usual terms do not fit into a profile")
 		}
-		table.replaceProfile(p.ID, p.pack())
+		table.replaceProfile(p.ID, p.packProfile())
 		for q := range queues {
 			queues[q].setDue(p.ID, p.PaidUntil)
 		}

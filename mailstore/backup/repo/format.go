@@ -108,7 +108,7 @@ type entry struct {
 	sum  ID // SHA-256 of the stored bytes
 }
 
-func (e entry) object() object { return object{e.kind, e.id} }
+func (e entry) identifyObject() object { return object{e.kind, e.id} }
 
 func appendEntry(b []byte, e *entry) []byte {
 	b = append(b, byte(e.kind))

@@ -329,7 +329,7 @@ func (p *pruner) repackBatch(ctx context.Context, batch []*packUse) error {
 
 // readLiveObjects reads and verifies the live objects of a pack, with one request.
 func (p *pruner) readLiveObjects(ctx context.Context, pack *packUse) ([]storedObject, error) {
-	live := slices.DeleteFunc(slices.Clone(pack.entries), func(e entry) bool { return p.survey.live[e.object()] != pack })
+	live := slices.DeleteFunc(slices.Clone(pack.entries), func(e entry) bool { return p.survey.live[e.identifyObject()] != pack })
 	if len(live) == 0 {
 		return nil, nil // a larger batch has copied them before it ran out of room
 	}
@@ -355,7 +355,7 @@ func (p *pruner) writeObjects(ctx context.Context, objects []storedObject) error
 		return nil
 	}
 	for _, o := range objects {
-		p.w.appendObject(o.object(), o.sum, o.data)
+		p.w.appendObject(o.identifyObject(), o.sum, o.data)
 	}
 	if err := p.retryWithRoom(ctx, func() error { return p.w.writePack(ctx) }); err != nil {
 		p.w.clearPack()
@@ -363,7 +363,7 @@ func (p *pruner) writeObjects(ctx context.Context, objects []storedObject) error
 	}
 	written := &packUse{packIndex: p.w.loose[len(p.w.loose)-1]}
 	for _, o := range objects {
-		p.survey.live[o.object()] = written
+		p.survey.live[o.identifyObject()] = written
 	}
 	p.isNew[written.pack] = true
 	p.tails[written.pack] = written.entries

@@ -129,7 +129,7 @@ func (r *Repo) locateWindow(k Kind, ids []ID) []Fetched {
 	return window
 }
 
-func (l loc) end() int64 { return int64(l.off) + int64(l.size) }
+func (l loc) findEnd() int64 { return int64(l.off) + int64(l.size) }
 
 func compareLocations(a, b loc) int {
 	return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.off, b.off), cmp.Compare(a.size, b.size))
@@ -159,14 +159,14 @@ func findSpans(window []Fetched) [][]*Fetched {
 
 // extendsSpan reports whether the request for the objects from first to last should also read next.
 func extendsSpan(first, last, next loc) bool {
-	return next.pack == first.pack && int64(next.off)-last.end() <= maxGap && next.end()-int64(first.off) <= maxSpan
+	return next.pack == first.pack && int64(next.off)-last.findEnd() <= maxGap && next.findEnd()-int64(first.off) <= maxSpan
 }
 
 // readSpan reads a run of objects. Those that it does not get intact it leaves to Get, which finds
 // what a truncated pack still has, other copies, and what a prune has moved.
 func (r *Repo) readSpan(ctx context.Context, k Kind, span []*Fetched) error {
 	first, last := span[0].at, span[len(span)-1].at
-	data, spanErr := r.st.Read(ctx, packName(r.packs[first.pack]), int64(first.off), last.end()-int64(first.off))
+	data, spanErr := r.st.Read(ctx, packName(r.packs[first.pack]), int64(first.off), last.findEnd()-int64(first.off))
 	for _, f := range span {
 		if spanErr == nil {
 			b := data[f.at.off-first.off:][:f.at.size]

@@ -2,7 +2,6 @@ package repo
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -207,8 +206,12 @@ func (r *Repo) addIndexFiles(
 				r.addIndexedPack(p)
 			}
 		}
-		err = cmp.Or(failed[name], readErr)
-		if err == nil {
+		switch {
+		case failed[name] != nil:
+			err = failed[name]
+		case readErr != nil:
+			err = readErr
+		default:
 			err = r.parseIndexFile(ctx, id, f.Size, content, addPack)
 		}
 		if ctx.Err() != nil {
@@ -340,7 +343,7 @@ func (r *Repo) addPack(p packIndex) {
 	r.packs = append(r.packs, p.pack)
 	for i := range p.entries {
 		e := &p.entries[i]
-		k, at := e.object(), loc{n, e.off, e.size, e.sum}
+		k, at := e.identifyObject(), loc{n, e.off, e.size, e.sum}
 		if _, have := r.locateObject(k); have {
 			r.copies[k] = append(r.copies[k], at)
 		} else {

@@ -141,7 +141,7 @@ func (s *survey) rankPacks(packs []packIndex, replaced map[string]bool) {
 			rank[p.pack] = maxEntries
 		}
 		for _, e := range p.entries {
-			if !s.isLive(e.object()) {
+			if !s.isLive(e.identifyObject()) {
 				rank[p.pack]++
 			}
 		}
@@ -155,18 +155,18 @@ func (w *Writer) chooseCopies(ctx context.Context, s *survey) error {
 	undecided := map[object]bool{}
 	for _, p := range s.packs {
 		for _, e := range p.entries {
-			holder, isLive := s.live[e.object()]
+			holder, isLive := s.live[e.identifyObject()]
 			if holder != nil {
-				undecided[e.object()] = true
+				undecided[e.identifyObject()] = true
 			} else if isLive {
-				s.live[e.object()] = p
+				s.live[e.identifyObject()] = p
 			}
 		}
 	}
 
 	var unreadErr error
 	for _, p := range s.packs {
-		if !slices.ContainsFunc(p.entries, func(e entry) bool { return undecided[e.object()] }) {
+		if !slices.ContainsFunc(p.entries, func(e entry) bool { return undecided[e.identifyObject()] }) {
 			continue
 		}
 		data, err := w.st.Read(ctx, packName(p.pack), 0, w.sizes[p.pack])
@@ -178,9 +178,9 @@ func (w *Writer) chooseCopies(ctx context.Context, s *survey) error {
 			return err
 		}
 		for _, e := range p.entries {
-			if undecided[e.object()] && sha256.Sum256(data[e.off:][:e.size]) == e.sum {
-				s.live[e.object()] = p
-				delete(undecided, e.object())
+			if undecided[e.identifyObject()] && sha256.Sum256(data[e.off:][:e.size]) == e.sum {
+				s.live[e.identifyObject()] = p
+				delete(undecided, e.identifyObject())
 			}
 		}
 	}
@@ -194,7 +194,7 @@ func (w *Writer) chooseCopies(ctx context.Context, s *survey) error {
 // found each of its bodies in a snapshot.
 func (s *survey) measurePack(p *packUse, wasTolerated bool) {
 	for _, e := range p.entries {
-		holder, isLive := s.live[e.object()]
+		holder, isLive := s.live[e.identifyObject()]
 		if holder == p {
 			p.liveObjects++
 			p.liveBytes += int64(e.size)

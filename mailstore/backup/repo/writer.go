@@ -217,15 +217,25 @@ func (w *Writer) mergeSmallIndexes(ctx context.Context) error {
 	if len(small) < maxIndexes {
 		return nil
 	}
-	// Removing a file that does not exist shows whether the keys may delete.
-	err = w.st.Remove(ctx, indexName(ID{}))
-	for ; err == nil && len(small) >= maxIndexes; small = small[maxIndexes:] {
-		err = w.mergeIndexes(ctx, small[:maxIndexes])
-	}
+	err = w.mergeInBatches(ctx, small)
 	if errors.Is(err, ErrDenied) {
 		return nil // a prune merges them
 	}
 	return err
+}
+
+// mergeInBatches merges maxIndexes index files at a time, and leaves the remainder.
+func (w *Writer) mergeInBatches(ctx context.Context, indexes []ID) error {
+	// Removing a file that does not exist shows whether the keys may delete.
+	if err := w.st.Remove(ctx, indexName(ID{})); err != nil {
+		return err
+	}
+	for ; len(indexes) >= maxIndexes; indexes = indexes[maxIndexes:] {
+		if err := w.mergeIndexes(ctx, indexes[:maxIndexes]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // mergeIndexes replaces some index files by one, which also names the unindexed packs.
