@@ -108,20 +108,20 @@ func (c *Cluster) createMonitor(ctx context.Context) error {
 	}
 	monitor := addrs[0]
 	c.endpoint = addrs[1]
-	if err := os.WriteFile(c.path("ceph.conf"), fmt.Appendf(nil, config, clusterID, c.dir, monitor, c.endpoint), 0o600); err != nil {
+	if err := os.WriteFile(c.locateFile("ceph.conf"), fmt.Appendf(nil, config, clusterID, c.dir, monitor, c.endpoint), 0o600); err != nil {
 		return err
 	}
-	if _, err := c.Run(ctx, "monmaptool", "--create", "--fsid", clusterID, "--addv", "a", "[v2:"+monitor+"]", c.path("monmap")); err != nil {
+	if _, err := c.Run(ctx, "monmaptool", "--create", "--fsid", clusterID, "--addv", "a", "[v2:"+monitor+"]", c.locateFile("monmap")); err != nil {
 		return err
 	}
-	if _, err := c.Run(ctx, "ceph-mon", "-i", "a", "--mkfs", "--monmap", c.path("monmap")); err != nil {
+	if _, err := c.Run(ctx, "ceph-mon", "-i", "a", "--mkfs", "--monmap", c.locateFile("monmap")); err != nil {
 		return err
 	}
 	return c.startDaemon(ctx, &c.monitor)
 }
 
 func (c *Cluster) createOSD(ctx context.Context) error {
-	if err := os.Mkdir(c.path("osd"), 0o700); err != nil {
+	if err := os.Mkdir(c.locateFile("osd"), 0o700); err != nil {
 		return err
 	}
 	if _, err := c.Run(ctx, "ceph", "osd", "new", osdID); err != nil {
@@ -196,7 +196,7 @@ func (c *Cluster) Resume() error { return c.osd.sendSignal(syscall.SIGCONT) }
 
 // Stop kills every daemon. The directory stays, and Restart continues with it.
 func (c *Cluster) Stop() error {
-	return errors.Join(c.gateway.kill(), c.osd.kill(), c.monitor.kill())
+	return errors.Join(c.gateway.killProcess(), c.osd.killProcess(), c.monitor.killProcess())
 }
 
 // Restart starts the daemons that are down, and waits until the gateway serves the bucket.
@@ -219,16 +219,16 @@ func (c *Cluster) awaitGateway(ctx context.Context, request func(context.Context
 		return last == nil, errors.Join(c.monitor.process.Ended(), c.osd.process.Ended(), c.gateway.process.Ended())
 	})
 	if err != nil {
-		return fmt.Errorf("the gateway does not serve: %w\n%s", errors.Join(err, last), process.LastLines(c.path("client.rgw.log"), 3))
+		return fmt.Errorf("the gateway does not serve: %w\n%s", errors.Join(err, last), process.LastLines(c.locateFile("client.rgw.log"), 3))
 	}
 	return nil
 }
 
-func (c *Cluster) path(name string) string { return filepath.Join(c.dir, name) }
+func (c *Cluster) locateFile(name string) string { return filepath.Join(c.dir, name) }
 
 func (c *Cluster) newCommand(ctx context.Context, command []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-	cmd.Env = append(os.Environ(), "CEPH_CONF="+c.path("ceph.conf"))
+	cmd.Env = append(os.Environ(), "CEPH_CONF="+c.locateFile("ceph.conf"))
 	return cmd
 }
 
@@ -237,7 +237,7 @@ func (c *Cluster) startDaemon(ctx context.Context, d *daemon) (err error) {
 		return nil
 	}
 	name := d.command[0]
-	d.process, err = process.Start(ctx, c.path(name+".pid"), c.path(name+".out"), c.newCommand(context.WithoutCancel(ctx), d.command))
+	d.process, err = process.Start(ctx, c.locateFile(name+".pid"), c.locateFile(name+".out"), c.newCommand(context.WithoutCancel(ctx), d.command))
 	return err
 }
 
@@ -249,7 +249,7 @@ func (d *daemon) sendSignal(s syscall.Signal) error {
 	return d.process.Signal(s)
 }
 
-func (d *daemon) kill() error {
+func (d *daemon) killProcess() error {
 	if d.process == nil {
 		return nil
 	}

@@ -87,23 +87,13 @@ func (p *Point) describeStore() string {
 // makeTable returns a row for each measured figure and a column for each store.
 func (r *Result) makeTable() report.Table {
 	t := report.Table{Head: []string{""}}
+	var columns []map[string]float64
 	for _, p := range r.Points {
+		columns = append(columns, p.Figures)
 		t.Head = append(t.Head, p.describeStore())
 	}
 	for _, row := range rows {
-		cells := []string{row.title}
-		measured := false
-		for _, p := range r.Points {
-			cell := "–"
-			if v, ok := p.Figures[row.figure]; ok {
-				cell = report.FormatFigure(v)
-				measured = true
-			}
-			cells = append(cells, cell)
-		}
-		if measured {
-			t.Rows = append(t.Rows, cells)
-		}
+		t.AddFigure(row.title, row.figure, columns)
 	}
 	return t
 }

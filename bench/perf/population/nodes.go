@@ -20,7 +20,7 @@ const newMessages = 200
 // measureStart kills and starts the only node. It measures the time until the node is ready, the
 // IMAP greeting that follows at once, and the time until the node has read all accounts.
 func (s *survey) measureStart(ctx context.Context) error {
-	var seconds, greetings, loaded []float64
+	var seconds, greetings, waits, loaded []float64
 	for range s.options.Rounds {
 		if err := s.first.Kill(); err != nil {
 			return err
@@ -29,12 +29,14 @@ func (s *survey) measureStart(ctx context.Context) error {
 		if err := s.startFirst(ctx); err != nil {
 			return err
 		}
-		seconds = append(seconds, time.Since(began).Seconds())
+		ready := time.Now()
+		seconds = append(seconds, ready.Sub(began).Seconds())
 		used, err := s.measureCPU(func() error { return s.readGreeting(ctx) })
 		if err != nil {
 			return err
 		}
 		greetings = append(greetings, used)
+		waits = append(waits, time.Since(ready).Seconds()*1000)
 		if err := s.waitForAccounts(ctx); err != nil {
 			return err
 		}
@@ -43,6 +45,7 @@ func (s *survey) measureStart(ctx context.Context) error {
 	s.figures[startTime] = findMedian(seconds)
 	s.figures[loadedTime] = findMedian(loaded)
 	s.figures[greetingCPU] = findMedian(greetings)
+	s.figures[greetingTime] = findMedian(waits)
 	return nil
 }
 
@@ -60,10 +63,10 @@ const firstVisitTime = time.Millisecond
 
 // measureIdle measures the only node without clients, after the work of its start.
 func (s *survey) measureIdle(ctx context.Context) error {
-	if err := pause(ctx, s.options.Idle+time.Duration(s.accounts)*firstVisitTime); err != nil {
+	if err := passTime(ctx, s.options.Idle+time.Duration(s.accounts)*firstVisitTime); err != nil {
 		return err
 	}
-	used, err := s.measureCPU(func() error { return pause(ctx, s.options.Idle) })
+	used, err := s.measureCPU(func() error { return passTime(ctx, s.options.Idle) })
 	if err != nil {
 		return err
 	}
@@ -78,7 +81,7 @@ func (s *survey) measureJoins(ctx context.Context) error {
 			return err
 		}
 	}
-	return pause(ctx, s.options.Idle/2)
+	return passTime(ctx, s.options.Idle/2)
 }
 
 // joinNode adds a node, and returns when it has all data and has served a message.
@@ -117,7 +120,8 @@ func (s *survey) measureRotation(ctx context.Context) error {
 	})
 }
 
-// measureBackup measures a full backup, another after a little mail to scattered accounts, and a drill.
+// measureBackup measures a full backup, another after a little mail to scattered accounts, the prune
+// of the first one, and a drill.
 func (s *survey) measureBackup(ctx context.Context) error {
 	identity, err := age.GenerateX25519Identity()
 	if err != nil {
@@ -147,6 +151,12 @@ func (s *survey) measureBackup(ctx context.Context) error {
 	}
 	s.figures[nextBackupBytes] = both - full
 
+	err = s.recordTime(pruneTime, func() error {
+		return s.runBackup(ctx, "", "prune", "--repo", repo, "--keep-daily=1", "--keep-weekly=0", "--keep-within=0s")
+	})
+	if err != nil {
+		return err
+	}
 	return s.recordTime(drillTime, func() error {
 		return s.runBackup(ctx, identity.String(), "drill", "--repo", repo, "--identity", "-", "--temp-dir", s.cluster.Dir)
 	})

@@ -56,7 +56,7 @@ type Options struct {
 	Log     io.Writer // gets one line for each step
 }
 
-func (o *Options) check() error {
+func (o *Options) checkOptions() error {
 	if len(o.Sizes) == 0 || o.Sizes[0] < 1 || !slices.IsSorted(o.Sizes) {
 		return fmt.Errorf("%w: the populations must ascend from at least one account", load.ErrTarget)
 	}
@@ -78,7 +78,7 @@ func (o *Options) check() error {
 // Run measures each size in turn. After an error it also returns the figures so far, if there are
 // any. Invalid options give load.ErrTarget.
 func Run(ctx context.Context, o Options) (_ *Result, err error) {
-	if err := o.check(); err != nil {
+	if err := o.checkOptions(); err != nil {
 		return nil, err
 	}
 	if o.Keep == "" {

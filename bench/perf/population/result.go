@@ -30,6 +30,7 @@ const (
 	customerCPU     = "customer_cpu_ms"
 	traceCPU        = "trace_cpu_ms"
 	greetingCPU     = "first_greeting_cpu_ms"
+	greetingTime    = "first_greeting_ms"
 	idleCPU         = "idle_cpu_ms_per_second"
 	accountListCPU  = "account_list_cpu_ms"
 	domainListCPU   = "domain_list_cpu_ms"
@@ -44,6 +45,7 @@ const (
 	rotationTime    = "rotation_seconds"
 	fullBackupTime  = "full_backup_seconds"
 	nextBackupTime  = "next_backup_seconds"
+	pruneTime       = "prune_seconds"
 	drillTime       = "drill_seconds"
 	idleMemory      = "idle_resident_mb_"
 	memory          = "resident_mb_"
@@ -60,6 +62,7 @@ var rows = []struct {
 	{customerCPU, "account list --customer, CPU ms", true},
 	{traceCPU, "trace --to, CPU ms", true},
 	{greetingCPU, "the first greeting, CPU ms", true},
+	{greetingTime, "the first greeting, ms", false},
 	{idleCPU, "an idle node, CPU ms per s", true},
 	{accountListCPU, "account list, CPU ms", true},
 	{domainListCPU, "domain list, CPU ms", true},
@@ -74,6 +77,7 @@ var rows = []struct {
 	{rotationTime, "a key rotation, s", false},
 	{fullBackupTime, "a full backup, s", false},
 	{nextBackupTime, "a backup after 200 messages, s", false},
+	{pruneTime, "a prune of the older backup, s", false},
 	{drillTime, "a drill, s", false},
 	{idleMemory + "node1", "memory of an idle node, MB", false},
 	{memory + "node1", "memory of node1 after the renewals, MB", false},
@@ -87,7 +91,9 @@ var rows = []struct {
 // makeTable returns a row for each measured figure and a column for each point.
 func (r *Result) makeTable() report.Table {
 	t := report.Table{Head: []string{"accounts"}}
+	var columns []map[string]float64
 	for _, p := range r.Points {
+		columns = append(columns, p.Figures)
 		heading := report.GroupThousands(int64(p.Accounts))
 		if p.Baseline {
 			heading += ", baseline"
@@ -95,19 +101,7 @@ func (r *Result) makeTable() report.Table {
 		t.Head = append(t.Head, heading)
 	}
 	for _, row := range rows {
-		cells := []string{row.title}
-		measured := false
-		for _, p := range r.Points {
-			cell := "–"
-			if v, ok := p.Figures[row.figure]; ok {
-				cell = report.FormatFigure(v)
-				measured = true
-			}
-			cells = append(cells, cell)
-		}
-		if measured {
-			t.Rows = append(t.Rows, cells)
-		}
+		t.AddFigure(row.title, row.figure, columns)
 	}
 	return t
 }

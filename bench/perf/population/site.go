@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
@@ -46,7 +47,7 @@ func withSite(ctx context.Context, bin, scratch string, accounts int, log io.Wri
 	}
 	s := &site{accounts: accounts, log: log, began: time.Now()}
 	s.cluster = &lab.Cluster{Bin: bin, Dir: dir, Launch: lab.Launch{DefaultCache: true, Settings: s.formatSettings}}
-	defer func() { err = errors.Join(err, s.close()) }()
+	defer func() { err = errors.Join(err, s.removeCluster()) }()
 	s.resolver, err = startResolver()
 	if err != nil {
 		return err
@@ -63,7 +64,7 @@ func withSite(ctx context.Context, bin, scratch string, accounts int, log io.Wri
 	return nil
 }
 
-func (s *site) close() error {
+func (s *site) removeCluster() error {
 	var errs []error
 	for _, n := range s.cluster.Nodes {
 		errs = append(errs, n.Kill())
@@ -168,6 +169,25 @@ func (s *site) waitForAccounts(ctx context.Context) error {
 			return false, nil
 		}
 		return err == nil, err
+	})
+}
+
+// waitForAddress waits until the only node has announced its cluster port. The population was made
+// with another one, which a grant or a join token would name until then.
+func (s *site) waitForAddress(ctx context.Context) error {
+	return s.waitFor(ctx, "the node's new address", 20*time.Millisecond, func() (bool, error) {
+		status, err := s.admin.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
+		if err != nil {
+			return false, err
+		}
+		c, err := new(net.Dialer).DialContext(ctx, "tcp", status.Nodes[0].Address)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return false, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		return true, c.Close()
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/cluster"
 )
 
 // survey measures one program with one population.
@@ -22,6 +23,9 @@ func (s *survey) measureParts(ctx context.Context) error {
 		return err
 	}
 	if err := s.waitForAccounts(ctx); err != nil {
+		return err
+	}
+	if err := s.waitForAddress(ctx); err != nil {
 		return err
 	}
 	for _, p := range parts {
@@ -106,12 +110,8 @@ func findMedian(samples []float64) float64 {
 	return slices.Sorted(slices.Values(samples))[len(samples)/2]
 }
 
-// pause lets some time pass, unless ctx ends first.
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
+// passTime lets some time pass, unless ctx ends first.
+func passTime(ctx context.Context, d time.Duration) error {
+	cluster.Sleep(ctx, d)
+	return ctx.Err()
 }

@@ -308,3 +308,20 @@ func (r *Report) Failures() Table {
 	}
 	return t
 }
+
+// AddFigure adds a row with each column's value of a figure, unless no column has one.
+func (t *Table) AddFigure(title, figure string, columns []map[string]float64) {
+	cells := []string{title}
+	isMeasured := false
+	for _, figures := range columns {
+		cell := "–"
+		if v, ok := figures[figure]; ok {
+			cell = FormatFigure(v)
+			isMeasured = true
+		}
+		cells = append(cells, cell)
+	}
+	if isMeasured {
+		t.Rows = append(t.Rows, cells)
+	}
+}
