@@ -139,6 +139,7 @@ func (w *Window) startRound() {
 
 // runRounds runs an admitted round, and further ones as long as they are due at once.
 func (w *Window) runRounds() {
+	GrowStack()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.starting = false

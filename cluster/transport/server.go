@@ -257,6 +257,7 @@ func (s *serverConn) callHandler(ctx context.Context, method cluster.Method, req
 func (s *serverConn) handleRequest(ctx context.Context, cancel context.CancelFunc, h header, buf *[]byte, weight int64) {
 	defer s.t.wg.Done()
 	defer s.t.running.leave()
+	cluster.GrowStack()
 	resp, err := s.callHandler(ctx, h.method, (*buf)[:h.size])
 	cancel()
 	putBuffer(buf)
