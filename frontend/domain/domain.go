@@ -99,11 +99,12 @@ func (s *Service) ListDomains(ctx context.Context) (out []Domain, err error) {
 	if err != nil {
 		return nil, err
 	}
+	fallbacks := map[mailstore.AccountID]string{}
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		d := Domain{Name: name, Addresses: counts[name]}
 		receivers := map[string]*string{"postmaster": &d.Postmaster, "abuse": &d.Abuse, lookup.CatchAll: &d.CatchAll}
 		for local, field := range receivers {
-			*field, err = s.findReceiver(local, name)
+			*field, err = s.findReceiver(local, name, fallbacks)
 			if err != nil {
 				return nil, err
 			}
@@ -166,32 +167,42 @@ func (s *Service) countAddresses(ctx context.Context) (map[string]int, error) {
 }
 
 // findReceiver returns the main address of the account that receives mail for an
-// address, or "" if such mail is refused.
-func (s *Service) findReceiver(local, domain string) (string, error) {
+// address, or "" if such mail is refused. It keeps the main addresses of fallbacks in known, because
+// most domains have the same.
+func (s *Service) findReceiver(local, domain string, known map[mailstore.AccountID]string) (string, error) {
 	i, err := s.Lookup.AccountByAddress(local + "@" + domain)
+	if !errors.Is(err, mailstore.ErrNoAddress) {
+		return findMainAddress(i), err
+	}
+	t, err := s.Lookup.Fallback(local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		var t lookup.Target
-		t, err = s.Lookup.Fallback(local, domain)
-		if errors.Is(err, mailstore.ErrNoAddress) {
-			return "", nil
-		}
-		if err != nil {
-			return "", err
-		}
-		i, err = s.Lookup.AccountByID(t.Account)
+		return "", nil
 	}
 	if err != nil {
 		return "", err
 	}
-	if len(i.Addresses) == 0 {
-		return "", nil
+	if address, ok := known[t.Account]; ok {
+		return address, nil
 	}
-	return i.Addresses[0], nil
+	i, err = s.Lookup.AccountByID(t.Account)
+	if err != nil {
+		return "", err
+	}
+	known[t.Account] = findMainAddress(i)
+	return known[t.Account], nil
+}
+
+// findMainAddress returns an account's main address, or "" if it has been erased.
+func findMainAddress(i lookup.AccountInfo) string {
+	if len(i.Addresses) == 0 {
+		return ""
+	}
+	return i.Addresses[0]
 }
 
 // DescribePostmaster says where a domain's postmaster mail goes.
 func (s *Service) DescribePostmaster(domain string) string {
-	to, err := s.findReceiver("postmaster", domain)
+	to, err := s.findReceiver("postmaster", domain, map[mailstore.AccountID]string{})
 	switch {
 	case err != nil:
 		return fmt.Sprintf("could not look up postmaster@%s: %v", domain, err)
