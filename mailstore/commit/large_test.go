@@ -30,7 +30,7 @@ func (b slowBodies) Put(ctx context.Context, g cluster.GroupID, id cluster.BodyI
 // retry would fail too. A missing majority is reported as quickly as for a small one.
 func TestLargeMessage(t *testing.T) {
 	slowtest.SkipUnlessEnabled(t)
-	s := storetest.New(t)
+	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Hour})
 	a := s.Account("anna@example.org", "pw")
 	writer := commit.New(commit.Config{
 		Groups: s, Bodies: slowBodies{s.Bodies}, Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState, Now: s.Now,

@@ -256,7 +256,7 @@ func TestSync(t *testing.T) {
 }
 
 func TestTimeoutOfItsOwn(t *testing.T) {
-	s := storetest.NewWith(t, storetest.Options{Timeout: 20 * time.Millisecond})
+	s := storetest.NewWith(t, storetest.Options{Timeout: 20 * time.Millisecond, GiveUp: time.Hour})
 	a := s.Account("anna@example.org", "pw")
 	s.Unavailable(true)
 	if err := a.Sync(ctx); !errors.Is(err, cluster.ErrUnavailable) {
