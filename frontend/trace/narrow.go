@@ -12,7 +12,7 @@ import (
 // accountSet holds accounts with their groups.
 type accountSet map[mailstore.AccountID]cluster.GroupID
 
-// addReceiver adds the account that gets the mail for an address, and reports whether there is one.
+// addReceiver adds the accounts that get the mail for an address, and reports whether there is one.
 func (set accountSet) addReceiver(r *lookup.Reader, address string) (bool, error) {
 	target, err := r.FindRecipient(address)
 	if errors.Is(err, mailstore.ErrNoAddress) {
@@ -22,6 +22,17 @@ func (set accountSet) addReceiver(r *lookup.Reader, address string) (bool, error
 		return false, err
 	}
 	set[target.Account] = target.Group
+
+	// Mail for postmaster and abuse goes on to another account while their own is closed.
+	local, domain, _ := lookup.SplitAddress(address)
+	fallback, err := r.Fallback(local, domain)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	set[fallback.Account] = fallback.Group
 	return true, nil
 }
 

@@ -65,6 +65,19 @@ func TestNarrowedSearchFollowsAnAddress(t *testing.T) {
 	r.wantSameEvents(Query{From: "<>"}, 1, false)
 }
 
+// The default postmaster gets the mail before the address is added, and while its account is closed.
+func TestNarrowedSearchReadsDefaultPostmaster(t *testing.T) {
+	r := newRig(t)
+	const postmaster = "postmaster@example.org"
+	r.must(commit.ChangeRecord(t.Context(), r.Commit, lookup.RecordPostmaster, func(id *mailstore.AccountID) error {
+		*id = r.bo.ID()
+		return nil
+	}))
+	r.deliverFrom("news@paper.example", 0, postmaster, r.bo)
+	r.must(r.Commit.AddAddress(t.Context(), r.anna.ID(), postmaster))
+	r.wantSameEvents(Query{To: postmaster}, 1, true)
+}
+
 func TestNarrowedSearchFollowsASender(t *testing.T) {
 	r := newRig(t)
 	const shop = "shop@example.org"
