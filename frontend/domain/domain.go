@@ -171,8 +171,11 @@ func (s *Service) countAddresses(ctx context.Context) (map[string]int, error) {
 // most domains have the same.
 func (s *Service) findReceiver(local, domain string, known map[mailstore.AccountID]string) (string, error) {
 	i, err := s.Lookup.AccountByAddress(local + "@" + domain)
-	if !errors.Is(err, mailstore.ErrNoAddress) {
-		return findMainAddress(i), err
+	if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+		return "", err
+	}
+	if len(i.Addresses) > 0 && i.Step != lookup.StepClosed {
+		return i.Addresses[0], nil
 	}
 	t, err := s.Lookup.Fallback(local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
@@ -188,16 +191,11 @@ func (s *Service) findReceiver(local, domain string, known map[mailstore.Account
 	if err != nil {
 		return "", err
 	}
-	known[t.Account] = findMainAddress(i)
-	return known[t.Account], nil
-}
-
-// findMainAddress returns an account's main address, or "" if it has been erased.
-func findMainAddress(i lookup.AccountInfo) string {
 	if len(i.Addresses) == 0 {
-		return ""
+		return "", nil
 	}
-	return i.Addresses[0]
+	known[t.Account] = i.Addresses[0]
+	return i.Addresses[0], nil
 }
 
 // DescribePostmaster says where a domain's postmaster mail goes.

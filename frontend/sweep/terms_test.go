@@ -294,6 +294,20 @@ func TestClosedAccountWithDamagedAddressIsListed(t *testing.T) {
 	}
 }
 
+func TestDomainListNamesNoClosedReceiver(t *testing.T) {
+	s := newShop(t)
+	before, err := s.Domains.ListDomains(s.ctx)
+	s.Is(err, nil)
+	s.Is(s.Commit.AddAddress(s.ctx, s.Anna, "abuse@example.org"), nil)
+	s.Is(s.Commit.AddAddress(s.ctx, s.Anna, "*@example.org"), nil)
+	s.CloseAccount(anna, false)
+	after, err := s.Domains.ListDomains(s.ctx)
+	s.Is(err, nil)
+	if after[0].Abuse == "" || after[0].Abuse != before[0].Abuse || after[0].CatchAll != "" {
+		t.Errorf("the list has %+v, and had %+v", after, before)
+	}
+}
+
 // A plan can be removed while an account is being added with it.
 func TestMissingPlanAllowsNothingNew(t *testing.T) {
 	s := newShop(t)
