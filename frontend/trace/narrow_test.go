@@ -69,10 +69,7 @@ func TestNarrowedSearchFollowsAnAddress(t *testing.T) {
 func TestNarrowedSearchReadsDefaultPostmaster(t *testing.T) {
 	r := newRig(t)
 	const postmaster = "postmaster@example.org"
-	r.must(commit.ChangeRecord(t.Context(), r.Commit, lookup.RecordPostmaster, func(id *mailstore.AccountID) error {
-		*id = r.bo.ID()
-		return nil
-	}))
+	r.must(r.Commit.SetPostmaster(t.Context(), r.bo.ID()))
 	r.deliverFrom("news@paper.example", 0, postmaster, r.bo)
 	r.must(r.Commit.AddAddress(t.Context(), r.anna.ID(), postmaster))
 	r.wantSameEvents(Query{To: postmaster}, 1, true)
