@@ -17,8 +17,6 @@ import (
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/provisiontest"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/command"
-	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -280,12 +278,7 @@ func TestDamagedTermsStopNoBroadcast(t *testing.T) {
 func TestClosedAccountWithDamagedAddressIsListed(t *testing.T) {
 	s := newShop(t)
 	s.CloseAccount(anna, false)
-	_, hash, err := s.Lookup.HashAddress("other@example.org")
-	s.Is(err, nil)
-	change := &commandpb.ChangeAccount{Id: uint64(s.Anna), Add: &commandpb.Name{Hash: hash[:], Sealed: make([]byte, 64)}}
-	damage, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: change}})
-	s.Is(err, nil)
-	s.Is(dropValue(s.Store.Solo(cluster.Directory).Propose(s.ctx, cluster.Proposal{Op: commit.NewOp(), Command: damage})), nil)
+	s.Store.AddDamagedAddress(s.Anna, "other@example.org")
 	s.Is(dropValue(s.Lookup.AccountByID(s.Anna)), mailstore.ErrDamaged)
 
 	pending, _, err := s.Closures.ListPending(s.ctx)

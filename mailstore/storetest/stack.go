@@ -404,6 +404,18 @@ func (s *Stack) AddPrivateAlias(id mailstore.AccountID, address string) {
 	}))
 }
 
+// AddDamagedAddress gives an account an address that cannot be decrypted.
+func (s *Stack) AddDamagedAddress(id mailstore.AccountID, address string) {
+	s.t.Helper()
+	_, hash, err := s.Lookup.HashAddress(address)
+	s.must(err)
+	c := &commandpb.ChangeAccount{Id: uint64(id), Add: &commandpb.Name{Hash: hash[:], Sealed: make([]byte, 64)}}
+	encoded, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
+	s.must(err)
+	_, err = s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: encoded})
+	s.must(err)
+}
+
 // AddLost makes an account, in a domain that is there, which the directory has and its
 // mail group has not: a recover may leave one.
 func (s *Stack) AddLost(address string) mailstore.AccountID {
