@@ -197,11 +197,14 @@ func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (ra
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// InstallSnapshot sends an offer.
+// InstallSnapshot sends an offer. Like an append, it waits for a member that is away (G11).
 func (t *transport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
 	data io.Reader,
 ) error {
+	if err := t.delayAppend(id, args.Term); err != nil {
+		return err
+	}
 	if t.g.isDeposed(args.Term) {
 		return errUnfit
 	}

@@ -92,7 +92,7 @@ func (r *reach) forgetMember(id raft.ServerID) {
 	delete(r.miss, id)
 }
 
-// delayAppend delays an append to an unreachable member until it answers heartbeats again.
+// delayAppend delays an append or offer to an unreachable member until it answers heartbeats again.
 // Otherwise raft would count each failure and back off for up to ten seconds. Nothing
 // interrupts that sleep, so a returning member would wait that long for entries.
 func (t *transport) delayAppend(id raft.ServerID, term uint64) error {

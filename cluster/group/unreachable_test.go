@@ -3,12 +3,14 @@ package group
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/slowtest"
 )
 
@@ -131,4 +133,21 @@ func (w *world) others(a, b *testNode) *testNode {
 		}
 	}
 	return nil
+}
+
+// Raft counts failed offers like failed appends, so they are held too. The hold shows by its error
+// for a node that is no member any more.
+func TestOfferToAwayMemberIsHeld(t *testing.T) {
+	w := newWorld(t, 1, fastTuning())
+	w.nodes[0].open(true, true)
+	tr := w.leader().g.trans
+	id := raft.ServerID(ServerName(cluster.NodeID{9}, 0))
+	for range awayAfter {
+		tr.reach.recordHeartbeat(id, time.Time{}, errAway)
+	}
+	offer := &raft.InstallSnapshotRequest{Term: tr.g.term()}
+	err := tr.InstallSnapshot(id, raft.ServerAddress(id), offer, new(raft.InstallSnapshotResponse), strings.NewReader(""))
+	if !errors.Is(err, errAway) {
+		t.Errorf("the offer went to the network: %v", err)
+	}
 }
