@@ -267,13 +267,16 @@ func (g *Group) recoverInstall() error {
 // pinLog keeps the offered marker and the log after it, so that a node fetching this
 // state can continue from the log afterwards.
 func (g *Group) pinLog() (release func()) {
-	index, unpin := g.snaps.Pin()
-	unpinLog := g.store.Pin(index)
+	// A newer marker must not trim the log between the two pins below.
+	unpinAll := g.store.Pin(0, 0)
+	defer unpinAll()
+	offered, unpin := g.snaps.Pin()
+	unpinLog := g.store.Pin(offered.Index, offered.Term)
 	var once sync.Once
 	return func() {
 		once.Do(func() {
-			unpinLog()
 			unpin()
+			unpinLog()
 		})
 	}
 }

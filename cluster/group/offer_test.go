@@ -112,6 +112,33 @@ func TestOfferFollowsMarker(t *testing.T) {
 	}
 }
 
+// TestOfferOfTrimmedMarker: a member gets the entries after its state, although the leader has made
+// a newer marker during the fetch and no longer has the entry of the offered one. Raft would
+// otherwise repeat the accepted offer until the pin ends.
+func TestOfferOfTrimmedMarker(t *testing.T) {
+	tune := shortLogs()
+	tune.Upkeep = time.Hour
+	w := newWorld(t, 3, tune)
+	w.start()
+	f := w.followers()[0]
+	w.leaveBehind(f)
+	l := w.leader()
+	l.must("set a 1")
+	offered, _ := l.g.snaps.Newest()
+	if err := l.g.store.DeleteRange(1, offered.Index); err != nil {
+		t.Fatal(err)
+	}
+	release := l.g.pinLog() // like a long transfer
+	defer release()
+	if err := l.g.raft.Load().Snapshot().Error(); err != nil {
+		t.Fatal(err)
+	}
+	f.open(false, false)
+	w.eventually("the install", func() bool { return f.alarmed(AlarmInstalled) })
+	l.must("set a 2")
+	w.same()
+}
+
 // TestFailedFetchPauses: after a failed fetch, the offers of that source start no other for a time
 // that grows with each failure.
 func TestFailedFetchPauses(t *testing.T) {

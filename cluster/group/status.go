@@ -7,6 +7,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/ram"
 )
 
 // Status is what this node knows of the group now.
@@ -146,6 +147,11 @@ type Stats struct {
 	Notices, NoticesLost                  uint64 // commit notices pushed, and those that failed
 	Pins                                  int
 	Log                                   logstore.Stats
+}
+
+// MeasureLogCache returns the size of the cache of the newest log entries.
+func (g *Group) MeasureLogCache() ram.Cache {
+	return g.store.MeasureCache()
 }
 
 // Stats returns the counters.

@@ -98,10 +98,11 @@ func (s *Store) Empty() error {
 	return s.DeleteRange(first, last)
 }
 
-// Pin keeps the entries from index on from being removed from the front until
-// release is called.
-func (s *Store) Pin(index uint64) (release func()) {
-	h := &pin{index: max(index, 1)}
+// Pin lets raft continue from the marker with that index and term until release is called. The
+// entries from index on are not removed from the front. If the marker's own entry is gone already,
+// GetLogOrBase stands in for it. Index 0 keeps the whole log.
+func (s *Store) Pin(index, term uint64) (release func()) {
+	h := &pin{index: max(index, 1), term: term}
 	s.mu.Lock()
 	s.pins[h] = struct{}{}
 	s.mu.Unlock()

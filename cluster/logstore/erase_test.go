@@ -99,7 +99,7 @@ func TestHold(t *testing.T) {
 	if err := storeSynced(s, entries(1, 100, 1, "x")); err != nil {
 		t.Fatal(err)
 	}
-	release := s.Pin(40)
+	release := s.Pin(40, 1)
 	if err := s.DeleteRange(1, 80); err != nil {
 		t.Fatal(err)
 	}
@@ -112,6 +112,32 @@ func TestHold(t *testing.T) {
 	}
 	if first, _ := s.FirstIndex(); first != 81 {
 		t.Fatalf("first %d after the release", first)
+	}
+}
+
+// TestPinnedBase: a pinned marker has a stand-in beside a newer marker, as long as the log continues
+// from it.
+func TestPinnedBase(t *testing.T) {
+	s := mustOpen(t, testOptions(t, t.TempDir()))
+	if err := storeSynced(s, entries(1, 20, 3, "x")); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.DeleteRange(1, 10); err != nil {
+		t.Fatal(err)
+	}
+	s.SetBase(15, 3)
+	release := s.Pin(10, 3)
+	defer s.Pin(9, 3)()
+	var l raft.Log
+	if err := s.GetLogOrBase(10, &l); err != nil || l.Term != 3 || l.Index != 10 {
+		t.Fatalf("%+v, %v", l, err)
+	}
+	if err := s.GetLogOrBase(9, &l); !errors.Is(err, raft.ErrLogNotFound) {
+		t.Fatalf("before a gap: %v", err)
+	}
+	release()
+	if err := s.GetLogOrBase(10, &l); !errors.Is(err, raft.ErrLogNotFound) {
+		t.Fatalf("after the release: %v", err)
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/ram"
 )
 
 // FileName is the name of the log file in a group's directory.
@@ -102,7 +103,7 @@ type Store struct {
 	stats     counters
 }
 
-type pin struct{ index uint64 }
+type pin struct{ index, term uint64 }
 
 type counters struct {
 	batches, entries, bytes, misses, flushes atomic.Uint64
@@ -135,7 +136,7 @@ type Stats struct {
 // Open opens the group's log, or makes it.
 func Open(o Options) (*Store, error) {
 	if o.CacheBytes == 0 {
-		o.CacheBytes = defaultCache
+		o.CacheBytes = ram.Scale(defaultCache)
 	}
 	s := &Store{
 		o:      o,
@@ -324,8 +325,9 @@ func (s *Store) SetBase(index, term uint64) {
 	s.base = raft.Log{Index: index, Term: term, Type: raft.LogNoop}
 }
 
-// GetLogOrBase is like GetLog, but returns a no-op in place of the marker's deleted entry. Raft reads
-// its index and term to match two logs. That stand-in must never be stored or applied.
+// GetLogOrBase is like GetLog, but returns a no-op in place of the deleted entry of the newest marker
+// or a pinned one. Raft reads its index and term to match two logs. That stand-in must never be
+// stored or applied.
 func (s *Store) GetLogOrBase(index uint64, out *raft.Log) error {
 	err := s.GetLog(index, out)
 	if !errors.Is(err, raft.ErrLogNotFound) {
@@ -333,9 +335,18 @@ func (s *Store) GetLogOrBase(index uint64, out *raft.Log) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if index == s.base.Index && index > 1 && (index < s.first || s.last == 0) {
+	if index <= 1 {
+		return err
+	}
+	if index == s.base.Index && (index < s.first || s.last == 0) {
 		*out = s.base
 		return nil
+	}
+	for p := range s.pins {
+		if index == p.index && index+1 == s.first {
+			*out = raft.Log{Index: index, Term: p.term, Type: raft.LogNoop}
+			return nil
+		}
 	}
 	return err
 }
@@ -541,6 +552,13 @@ func (s *Store) Stats() Stats {
 		StoreTime:    time.Duration(s.stats.nanos.Load()),
 		SlowestStore: time.Duration(s.stats.slowest.Load()),
 	}
+}
+
+// MeasureCache returns the size of the cache of the newest entries. A single entry can exceed the limit.
+func (s *Store) MeasureCache() ram.Cache {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return ram.Cache{Used: int64(s.cache.bytes), Limit: int64(s.cache.limit)}
 }
 
 // Sealer returns the sealer of this store, for the markers beside it.

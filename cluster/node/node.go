@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/ram"
 )
 
 // Config configures a Node. All fields but Space, Full, Forming, Admit and Wall are required.
@@ -365,6 +366,20 @@ func (n *Node) Replicas() []member.Replica {
 	}
 	slices.SortFunc(out, func(a, b member.Replica) int { return int(a.ID()) - int(b.ID()) })
 	return out
+}
+
+// MeasureLogCaches returns the size of all groups' caches of their newest log entries.
+func (n *Node) MeasureLogCaches() ram.Cache {
+	n.mu.RLock()
+	groups := slices.Collect(maps.Values(n.groups))
+	n.mu.RUnlock()
+	var all ram.Cache
+	for _, g := range groups {
+		one := g.MeasureLogCache()
+		all.Used += one.Used
+		all.Limit += one.Limit
+	}
+	return all
 }
 
 // Drain refuses new clients and says goodbye to those connected.

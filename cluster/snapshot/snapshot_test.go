@@ -176,15 +176,15 @@ func TestPin(t *testing.T) {
 	if err := s.Put(testMarker(10)); err != nil {
 		t.Fatal(err)
 	}
-	index, release := s.Pin()
+	pinned, release := s.Pin()
 	for _, i := range []uint64{20, 30, 40, 50} {
 		if err := s.Put(testMarker(i)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	list, err := s.List()
-	if err != nil || index != 10 || list[0].Index != 10 {
-		t.Fatalf("pinned %d, offered %d, %v", index, list[0].Index, err)
+	if err != nil || pinned.Index != 10 || list[0].Index != 10 {
+		t.Fatalf("pinned %d, offered %d, %v", pinned.Index, list[0].Index, err)
 	}
 	if _, _, err := s.Open(list[0].ID); err != nil {
 		t.Fatal(err)

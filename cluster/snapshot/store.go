@@ -270,17 +270,17 @@ func (s *Store) Any() bool {
 }
 
 // Pin makes senders offer the currently newest marker until release is called. The
-// offer must not move past a state that is being fetched.
-func (s *Store) Pin() (index uint64, release func()) {
+// offer must not move past a state that is being fetched. The result is zero without a marker.
+func (s *Store) Pin() (offered Marker, release func()) {
 	m, ok := s.Newest()
 	if !ok {
-		return 0, func() {}
+		return Marker{}, func() {}
 	}
 	p := &pin{index: m.Index}
 	s.mu.Lock()
 	s.pins[p] = struct{}{}
 	s.mu.Unlock()
-	return m.Index, func() {
+	return m, func() {
 		s.mu.Lock()
 		delete(s.pins, p)
 		s.mu.Unlock()
