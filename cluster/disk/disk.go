@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -77,6 +78,23 @@ func MakeDir(fs vfs.FS, dir string) error {
 			return err
 		}
 	} else if err != nil {
+		return err
+	}
+	return SyncDir(fs, parent)
+}
+
+// MakeMissingDir is MakeDir for a directory that the operator has chosen. It syncs only the names that
+// it creates, because this process may have no right to read the directories above them.
+func MakeMissingDir(fs vfs.FS, dir string) error {
+	dir = filepath.Clean(dir)
+	parent := fs.PathDir(dir)
+	if _, err := fs.Stat(dir); !errors.Is(err, os.ErrNotExist) || parent == dir {
+		return fs.MkdirAll(dir, 0o700) // it fails unless dir is a directory
+	}
+	if err := MakeMissingDir(fs, parent); err != nil {
+		return err
+	}
+	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	return SyncDir(fs, parent)

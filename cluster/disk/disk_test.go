@@ -74,3 +74,31 @@ func TestPrivate(t *testing.T) {
 		}
 	}
 }
+
+// unreadableFS lets nobody open one directory.
+type unreadableFS struct {
+	vfs.FS
+	dir string
+}
+
+func (fs unreadableFS) OpenDir(name string) (vfs.File, error) {
+	if name == fs.dir {
+		return nil, os.ErrPermission
+	}
+	return fs.FS.OpenDir(name)
+}
+
+func TestMakeMissingDir(t *testing.T) {
+	mem := vfs.NewCrashableMem()
+	if err := MakeDir(mem, "/home/backup"); err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range []string{"/home/backup", "/home/backup/mail/repo/"} {
+		if err := MakeMissingDir(unreadableFS{mem, "/home"}, dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := mem.CrashClone(vfs.CrashCloneCfg{}).Stat("/home/backup/mail/repo"); err != nil {
+		t.Errorf("a power loss took the directory: %v", err)
+	}
+}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
@@ -204,7 +205,7 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
+	if err := disk.MakeMissingDir(disk.Private, cfg.DataDir); err != nil {
 		return err
 	}
 	lock, err := datadir.Acquire(cfg.DataDir)
@@ -330,7 +331,7 @@ func (c *backupRestoreCmd) printRestored(
 	}
 	fmt.Fprintf(e.stderr, "Later mail and changes are lost. Existing UIDs are kept; new UIDs start much higher.\n"+
 		"Keep a copy of %s. Now start it: %s\n"+
-		"Then add the other nodes, with empty data directories: altmail cluster invite, altmail cluster join.\n"+
+		"Then add each other host: run altmail cluster invite here, and altmail setup --join there.\n"+
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
 	if bucket != nil {
 		fmt.Fprintf(c.textOutput(e), "%s in the bucket %s, folder %s\n",

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
@@ -136,7 +137,7 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 		return nil, nil, exit.Errorf(exit.Config, "a new node begins with a key of its own: "+
 			"key.source = \"file\" first, and altmail key source peers when it runs")
 	}
-	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
+	if err := disk.MakeMissingDir(disk.Private, cfg.DataDir); err != nil {
 		return nil, nil, err
 	}
 	if err := datadir.CheckOwner(cfg.DataDir); err != nil {

@@ -19,6 +19,7 @@ import (
 
 	"filippo.io/age"
 
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/message"
@@ -63,7 +64,7 @@ func (p *Pickup) Open() error {
 
 // makeDirectory creates a directory unless it exists, and sets its mode whatever the umask is.
 func makeDirectory(path string, mode fs.FileMode) error {
-	if err := os.MkdirAll(path, 0o700); err != nil {
+	if err := disk.MakeMissingDir(disk.Private, path); err != nil {
 		return err
 	}
 	return os.Chmod(path, mode)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -80,7 +81,7 @@ func TestCrash(t *testing.T) {
 		}
 		left := stop.clone
 		r, err := Open(t.Context(), NewDir(left, "r"))
-		if errors.Is(err, ErrNoRepo) && stop.done == 0 {
+		if errors.Is(err, ErrNoRepo) && done == 0 {
 			continue
 		}
 		if err != nil {
@@ -120,17 +121,20 @@ func TestCrash(t *testing.T) {
 // change, and fails every one from then on.
 type stopFS struct {
 	vfs.FS
-	mem   *vfs.MemFS
+	mem *vfs.MemFS
+	cut int // how many unsynced bytes survive: -1 none, 0 some, 1 all
+
+	mu    sync.Mutex // a writer removes files concurrently
 	left  int
-	cut   int // how many unsynced bytes survive: -1 none, 0 some, 1 all
 	rng   *rand.Rand
 	clone *vfs.MemFS
-	done  int
 }
 
 var errPower = errors.New("power lost")
 
 func (s *stopFS) step() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if s.clone != nil {
 		return errPower
 	}

@@ -151,7 +151,7 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if err := d.fs.MkdirAll(d.path, 0o700); err != nil {
+	if err := disk.MakeMissingDir(d.fs, d.path); err != nil {
 		return nil, err
 	}
 	l, err := d.fs.Lock(d.fullPath(lockName))
