@@ -1,12 +1,14 @@
 package passwd
 
 import (
+	"context"
 	"crypto/subtle"
 	"encoding/base64"
 	"fmt"
 	"strings"
 
 	"golang.org/x/crypto/argon2"
+	"golang.org/x/sync/semaphore"
 )
 
 const (
@@ -28,7 +30,22 @@ type Argon2id struct {
 func (a *Argon2id) Check(pw []byte) bool { return matchImportedHash(pw, a.matches) }
 
 func (a *Argon2id) matches(pw []byte) bool {
-	got := argon2.IDKey(pw, a.salt, a.time, a.memory, a.threads, uint32(len(a.hash)))
+	return a.matchesWith(argon2.IDKey, pw)
+}
+
+// argonMemory bounds the KiB of all running checks. One for each core could exceed a node's memory.
+var argonMemory = semaphore.NewWeighted(maxArgonMemoryKiB)
+
+// argonVariant is argon2.IDKey or argon2.Key.
+type argonVariant func(password, salt []byte, time, memory uint32, threads uint8, keyLen uint32) []byte
+
+// matchesWith waits for the memory of a check, and reports whether pw has the hash.
+func (a *Argon2id) matchesWith(derive argonVariant, pw []byte) bool {
+	if argonMemory.Acquire(context.Background(), int64(a.memory)) != nil {
+		return false // only a context that ends causes an error
+	}
+	defer argonMemory.Release(int64(a.memory))
+	got := derive(pw, a.salt, a.time, a.memory, a.threads, uint32(len(a.hash)))
 	return subtle.ConstantTimeCompare(got, a.hash) == 1
 }
 

@@ -190,10 +190,7 @@ func parseArgon2i(text string) (func([]byte) bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	return func(pw []byte) bool {
-		got := argon2.Key(pw, a.salt, a.time, a.memory, a.threads, uint32(len(a.hash)))
-		return subtle.ConstantTimeCompare(got, a.hash) == 1
-	}, nil
+	return func(pw []byte) bool { return a.matchesWith(argon2.Key, pw) }, nil
 }
 
 // parseDovecotPBKDF2 reads $1$salt$rounds$hash: HMAC-SHA-1, the salt as it is
