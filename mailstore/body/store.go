@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/ram"
 )
 
 // Liveness is the store's view of the replicated state. Its methods are called under
@@ -113,10 +114,10 @@ func (o *Options) setDefaults() error {
 	}
 	setDefault(&o.SegmentSize, 256<<20)
 	setDefault(&o.MaxBatch, 16<<20)
-	setDefault(&o.MaxQueued, 64<<20)
+	setDefault(&o.MaxQueued, ram.Scale[int64](64<<20))
 	setDefault(&o.MaxFiles, 256)
-	setDefault(&o.MaxPushBytes, 32<<20)
-	setDefault(&o.MaxPullBytes, 64<<20)
+	setDefault(&o.MaxPushBytes, ram.Scale[int64](32<<20))
+	setDefault(&o.MaxPullBytes, ram.Scale[int64](64<<20))
 	setDefault(&o.EraseAfter, 72*time.Hour)
 	setDefault(&o.OrphanAfter, 24*time.Hour)
 	setDefault(&o.ReclaimRate, 20<<20)

@@ -7,6 +7,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -146,7 +147,7 @@ func (t *prefetchTable) hasRoom(account mailstore.AccountID, blocks int64) bool 
 			own.addPrefetch(p)
 		}
 	}
-	return own.blocks <= min(accountBlocks, nodeBlocks-all.blocks) &&
+	return own.blocks <= min(accountBlocks, ram.Scale[int64](nodeBlocks)-all.blocks) &&
 		own.requests <= min(accountRequests, nodeRequests-all.requests)
 }
 

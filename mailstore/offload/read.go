@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state"
@@ -340,7 +341,7 @@ type cachedBlock struct {
 }
 
 func newBlockCache(now func() time.Time) *blockCache {
-	blocks, err := simplelru.NewLRU[blockKey, cachedBlock](cacheBlocks, nil)
+	blocks, err := simplelru.NewLRU[blockKey, cachedBlock](ram.Scale(cacheBlocks), nil)
 	if err != nil {
 		panic(err) // only for a size below 1
 	}
@@ -406,4 +407,16 @@ func (c *blockCache) dropExpired(all bool) {
 		}
 		c.blocks.RemoveOldest()
 	}
+}
+
+// MeasureCache returns the size of the cache of offloaded bodies.
+func (m *Manager) MeasureCache() ram.Cache {
+	c := m.cache
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	size := ram.Cache{Limit: int64(ram.Scale(cacheBlocks)) * blockSize}
+	for _, block := range c.blocks.Values() {
+		size.Used += int64(len(block.data))
+	}
+	return size
 }

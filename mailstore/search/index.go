@@ -14,6 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -84,6 +85,16 @@ func (x *Index) Stats() Stats {
 	}
 }
 
+// documentBytes is about the least memory of one document of an open account.
+const documentBytes = 60
+
+// MeasureCache estimates the memory of the open accounts. Those in use can exceed the limit.
+func (x *Index) MeasureCache() ram.Cache {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return ram.Cache{Used: int64(x.docs) * documentBytes, Limit: int64(x.opts.Documents) * documentBytes}
+}
+
 const (
 	segmentSuffix = ".seg"
 	unfinished    = ".tmp"
@@ -96,7 +107,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 		o.Logger = slog.Default()
 	}
 	if o.Documents == 0 {
-		o.Documents = 1_000_000
+		o.Documents = ram.Scale(1_000_000)
 	}
 	x := &Index{
 		fs:       fs,

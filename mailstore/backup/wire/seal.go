@@ -112,8 +112,12 @@ func (s *Sealer) Head(h *Head) (id [32]byte, sealed []byte, err error) {
 	return s.seal(encodePlain(sealHead, 0, b))
 }
 
+// window covers the largest chunk of a table. The encoder keeps twice as much memory for good, which
+// is 16 MiB with the default.
+const window = 1 << 20
+
 var (
-	encoder, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedDefault), zstd.WithEncoderConcurrency(1))
+	encoder, _ = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedDefault), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window))
 	decoder, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxPlain))
 )
 

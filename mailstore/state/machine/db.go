@@ -24,6 +24,9 @@ import (
 // after a rollback. Consecutive versions must work together (P8).
 const pebbleFormat = pebble.FormatTableFormatV6
 
+// DefaultMemTableBytes is the default of Options.MemTableBytes.
+const DefaultMemTableBytes = 16 << 20
+
 // Options configure a DB. The zero value works.
 type Options struct {
 	CacheBytes    int64 // The size of the block cache. Default: 64 MiB.
@@ -65,7 +68,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 		opts.CacheBytes = 64 << 20
 	}
 	if opts.MemTableBytes == 0 {
-		opts.MemTableBytes = 16 << 20
+		opts.MemTableBytes = DefaultMemTableBytes
 	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
@@ -110,13 +113,12 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 // buildPebbleOptions returns the configuration of Pebble.
 func buildPebbleOptions(db *DB, fs vfs.FS, cache *pebble.Cache) *pebble.Options {
 	po := &pebble.Options{
-		FS:                    fs,
-		Cache:                 cache,
-		FormatMajorVersion:    pebbleFormat,
-		MemTableSize:          uint64(db.opts.MemTableBytes),
-		L0CompactionThreshold: 4,
-		// Applies come in bursts; extra memtables absorb writes during a flush.
-		MemTableStopWritesThreshold: 4,
+		FS:                          fs,
+		Cache:                       cache,
+		FormatMajorVersion:          pebbleFormat,
+		MemTableSize:                uint64(db.opts.MemTableBytes),
+		L0CompactionThreshold:       4,
+		MemTableStopWritesThreshold: maxMemTables,
 		L0StopWritesThreshold:       40,
 		LBaseMaxBytes:               64 << 20,
 		MaxOpenFiles:                2000,
@@ -149,6 +151,10 @@ func buildPebbleOptions(db *DB, fs vfs.FS, cache *pebble.Cache) *pebble.Options 
 	}
 	return po
 }
+
+// maxMemTables is the number of full memtables at which writes wait. Applies come in bursts; the
+// extra ones absorb writes during a flush.
+const maxMemTables = 4
 
 // tableBlock is the unit of reading and compression. With Pebble's default of 4 KiB,
 // listing a mailbox pays the overhead of many blocks.
@@ -290,6 +296,18 @@ func (db *DB) Get(key []byte, fn func(v []byte) error) (bool, error) {
 
 // MeasureDiskUsage returns the size of the database's files, in bytes.
 func (db *DB) MeasureDiskUsage() uint64 { return Pebble(db).Metrics().DiskSpaceUsage() }
+
+// MeasureCache returns the bytes of the cached blocks and the memtables together. Pebble takes the
+// memtables out of Options.CacheBytes, but they may exceed a small cache. Besides the full ones, one
+// is being written and one is kept for reuse. A flushed memtable that a reader still holds is not
+// counted, because nothing but that reader bounds it.
+func (db *DB) MeasureCache() (used, limit int64) {
+	m := Pebble(db).Metrics()
+	memTable := int64(db.opts.MemTableBytes)
+	spare := min(int64(m.MemTable.ZombieSize), memTable)
+	used = m.BlockCache.Size + int64(m.MemTable.Size) + spare
+	return used, db.opts.CacheBytes + (maxMemTables+2)*memTable
+}
 
 // registerMachine registers the machine of a group: there is one at a time.
 func (db *DB) registerMachine(m *Machine) error {
