@@ -148,13 +148,17 @@ func (r *Reader) ListMembers(g GroupAddress) (members []Target, err error) {
 		if err != nil {
 			return nil, err
 		}
-		members = append(members, Target{
+		member := Target{
 			Account: id,
 			Group:   row.Group,
 			Status:  Status(row.Status),
 			Step:    Step(row.Step),
 			Address: a.Address(),
-		})
+		}
+		if member.Step == StepClosed {
+			member.Refusal = a.refuseMail()
+		}
+		members = append(members, member)
 	}
 	return members, nil
 }

@@ -136,18 +136,20 @@ func (v *View) Stale(after mailstore.ContentID, limit, size int) (out []SealedCo
 	return out, err
 }
 
-// LacksKeys reports whether a message, or a name that is needed to list messages, is sealed under a
-// key that the account got after it was opened. It reads all of the account's content rows.
+// LacksKeys reports whether a message, a name, a script, an annotation or an access list is sealed
+// under a key that the account got after it was opened. It reads all of the account's content rows.
 func (v *View) LacksKeys() (bool, error) {
 	keys := v.a.keys
-	names, err := v.listSealedNames()
-	if err != nil {
-		return false, err
+	for _, list := range []func() ([][]byte, error){v.listSealedNames, v.listSealedMailboxes, v.listSealedScripts} {
+		sealed, err := list()
+		if err != nil {
+			return false, err
+		}
+		if slices.ContainsFunc(sealed, keys.Predates) {
+			return true, nil
+		}
 	}
-	if slices.ContainsFunc(names, func(name state.NameRow) bool { return keys.Predates(name.Sealed) }) {
-		return true, nil
-	}
-	err = v.r.ContentsAfter(v.a.id, mailstore.ContentID{}, func(row *state.ContentRow) error {
+	err := v.r.ContentsAfter(v.a.id, mailstore.ContentID{}, func(row *state.ContentRow) error {
 		if keys.Predates(row.WrappedKey) || keys.Predates(row.Summary) {
 			return errEnough
 		}
@@ -159,25 +161,67 @@ func (v *View) LacksKeys() (bool, error) {
 	return false, err
 }
 
-// listSealedNames returns the names of the account's subscriptions, mailboxes and keywords.
-func (v *View) listSealedNames() ([]state.NameRow, error) {
-	names, err := v.r.Subscriptions(v.a.id)
+// listSealedNames returns the names of the account's subscriptions and keywords.
+func (v *View) listSealedNames() (sealed [][]byte, err error) {
+	subscriptions, err := v.r.Subscriptions(v.a.id)
 	if err != nil {
 		return nil, err
 	}
-	boxes, err := v.r.Mailboxes(v.a.id)
-	if err != nil {
-		return nil, err
-	}
-	for _, box := range boxes {
-		names = append(names, box.NameRow)
+	for _, name := range subscriptions {
+		sealed = append(sealed, name.Sealed)
 	}
 	keywords, err := v.r.Keywords(v.a.id)
 	if err != nil {
 		return nil, err
 	}
 	for _, keyword := range keywords {
-		names = append(names, keyword.NameRow)
+		sealed = append(sealed, keyword.Sealed)
 	}
-	return names, nil
+	return sealed, nil
+}
+
+// listSealedMailboxes returns the names, annotations and access lists of the account's mailboxes.
+func (v *View) listSealedMailboxes() (sealed [][]byte, err error) {
+	boxes, err := v.r.Mailboxes(v.a.id)
+	if err != nil {
+		return nil, err
+	}
+	ids := []mailstore.MailboxID{0} // it has the account's own annotations
+	for _, box := range boxes {
+		sealed = append(sealed, box.Sealed)
+		ids = append(ids, box.ID)
+	}
+	for _, id := range ids {
+		annotations, err := v.r.Metadata(v.a.id, id)
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range annotations {
+			sealed = append(sealed, row.Sealed)
+		}
+		grants, err := v.r.ACL(v.a.id, id)
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range grants {
+			sealed = append(sealed, row.Sealed)
+		}
+	}
+	return sealed, nil
+}
+
+// listSealedScripts returns the names and the current texts of the account's Sieve scripts.
+func (v *View) listSealedScripts() (sealed [][]byte, err error) {
+	row, err := v.r.Scripts(v.a.id)
+	if err != nil {
+		return nil, err
+	}
+	for _, script := range row.Scripts {
+		text, err := v.r.ScriptText(v.a.id, script.Current().Text)
+		if err != nil {
+			return nil, err
+		}
+		sealed = append(sealed, script.Name, text)
+	}
+	return sealed, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -146,6 +147,34 @@ func (r *Reader) Schedules(g cluster.GroupID, fn func(mailstore.Schedule)) error
 		fn(e.Schedule)
 		return true, nil
 	})
+}
+
+// FindQueuedWithoutKeys returns the accounts with an unfinished entry in a group's queue that is
+// sealed under a key that this node's directory lacks. It reads the whole queue, and leaves out the
+// accounts that cannot be opened at all.
+func (r *Reader) FindQueuedWithoutKeys(ctx context.Context, g cluster.GroupID) (map[mailstore.AccountID]bool, error) {
+	m, err := r.mailState(g)
+	if err != nil {
+		return nil, err
+	}
+	snap := m.Read()
+	defer r.close(snap)
+	found := map[mailstore.AccountID]bool{}
+	err = snap.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
+		a, err := r.openKeys(ctx, e.Account)
+		if err != nil { // Open reports that to the caller
+			return true, ctx.Err()
+		}
+		sealed := [][]byte{e.Key, e.Envelope}
+		for _, to := range e.Recipients {
+			sealed = append(sealed, to.Reply)
+		}
+		if slices.ContainsFunc(sealed, a.keys.Predates) {
+			found[e.Account] = true
+		}
+		return true, ctx.Err()
+	})
+	return found, err
 }
 
 // QueueFilter selects entries. A zero field selects all.

@@ -27,6 +27,8 @@ type Target struct {
 	Status  Status
 	Step    Step
 	Address string // as it was added, not as it was asked for
+	// Refusal is set by ListMembers for a closed account. It is the error of Route for its own address.
+	Refusal error
 }
 
 // Quota is what an account uses and may use. A limit of 0 is none.

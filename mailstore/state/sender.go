@@ -126,6 +126,9 @@ func takeQuarters(n, quarters uint64) uint64 {
 	return whole*quarters + (rest*quarters+3)/4
 }
 
+// TakeForwardShare returns the part of a queue quota that the copies for any target may fill.
+func TakeForwardShare(quota uint64) uint64 { return takeQuarters(quota, forwardQuarters) }
+
 // keepFitting returns the rows of a message that fit into the account's queue quota. In the reserve,
 // it fails the targets that have a backlog.
 func (m *Mail) keepFitting(t *machine.Tx, s *sender, c *pb.Enqueue, rows []EntryRow) (fitting []EntryRow, err error) {

@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Unreadable lists the accounts with mail that the keys in the directory do not open, by address,
@@ -28,6 +31,14 @@ func (u Unreadable) Describe() string {
 
 func listUnreadable(ctx context.Context, ring *keyring.Ring, s *states.Set) (Unreadable, error) {
 	reader := restore.NewLookup(ring, s.Directory(), s.Mail, nil)
+	queued := map[mailstore.AccountID]bool{}
+	for _, g := range s.ListMailGroups() {
+		accounts, err := reader.FindQueuedWithoutKeys(ctx, g)
+		if err != nil {
+			return nil, fmt.Errorf("check the keys of the queue of group %v: %w", g, err)
+		}
+		maps.Copy(queued, accounts)
+	}
 	found := Unreadable{}
 	r := s.Directory().Read()
 	err := r.Accounts(func(row *directory.AccountRow) error {
@@ -43,10 +54,11 @@ func listUnreadable(ctx context.Context, ring *keyring.Ring, s *states.Set) (Unr
 		v := a.Read()
 		defer v.Close()
 		lacksKeys, err := v.LacksKeys()
-		if err != nil {
+		isDamaged := errors.Is(err, machine.ErrCorrupt)
+		if err != nil && !isDamaged {
 			return fmt.Errorf("check the keys of account %v: %w", row.ID, err)
 		}
-		if lacksKeys {
+		if lacksKeys || isDamaged || queued[row.ID] {
 			found = append(found, a.Address())
 		}
 		return ctx.Err()

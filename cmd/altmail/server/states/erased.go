@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -20,6 +21,9 @@ func (s *Set) listMail() map[cluster.GroupID]*state.Mail {
 	defer s.mu.RUnlock()
 	return maps.Clone(s.mail)
 }
+
+// ListMailGroups returns the open mail groups in ascending order.
+func (s *Set) ListMailGroups() []cluster.GroupID { return slices.Sorted(maps.Keys(s.listMail())) }
 
 // CheckRows runs the consistency check of every machine. Among other things, that finds each
 // row that outlasts its account.

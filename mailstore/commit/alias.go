@@ -1,0 +1,107 @@
+package commit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// MaxForwards bounds the targets of one address.
+const MaxForwards = 10
+
+// SetForward makes an address forward its mail to outside addresses; without targets
+// it stops. The account keeps a copy of every message. It also resumes forwarding that
+// failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName and ErrLimit.
+func (w *Writer) SetForward(ctx context.Context, address string, targets []string) error {
+	return w.SetOwnForward(ctx, 0, address, targets)
+}
+
+// SetOwnForward is SetForward, but returns mailstore.ErrNoAddress unless the address belongs to
+// the given account. 0 stands for the operator, whose targets do not count towards the sending limits.
+func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
+	ctx, cancel := w.withDefaultTimeout(ctx)
+	defer cancel()
+	if len(targets) > MaxForwards {
+		return fmt.Errorf("%w: an address forwards to at most %d others", mailstore.ErrLimit, MaxForwards)
+	}
+	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	clean := make([]string, len(targets))
+	for i, target := range targets {
+		local, domain, _ := lookup.SplitAddress(target)
+		shown, _, err := lookup.CleanAddress(local, domain)
+		if err != nil {
+			return err
+		}
+		served, err := w.cfg.Lookup.IsDeliveredHere(shown)
+		if err != nil {
+			return err
+		}
+		if served {
+			return fmt.Errorf("%w: %s is served here; forwarding is for other providers", mailstore.ErrBadName, domain)
+		}
+		clean[i] = shown
+	}
+	slices.Sort(clean)
+	clean = slices.Compact(clean)
+	owner, err := w.changeAlias(ctx, id, address, func(alias *lookup.Alias) {
+		alias.Forward = clean
+		alias.ByOperator = id == 0 && len(clean) > 0
+	})
+	if err != nil {
+		return err
+	}
+	return w.setSending(ctx, owner, &commandpb.SetSending{ResumeForwarding: true})
+}
+
+// MaxSenders bounds the other accounts that may send as one address.
+const MaxSenders = 100
+
+// SetSenders replaces the list of other accounts that may send as an address. Errors are
+// mailstore.ErrNoAddress and ErrLimit.
+func (w *Writer) SetSenders(ctx context.Context, address string, senders []mailstore.AccountID) error {
+	if len(senders) > MaxSenders {
+		return fmt.Errorf("%w: at most %d other accounts may send as one address", mailstore.ErrLimit, MaxSenders)
+	}
+	ctx, cancel := w.withDefaultTimeout(ctx)
+	defer cancel()
+	_, err := w.changeAlias(ctx, 0, address, func(alias *lookup.Alias) {
+		alias.Senders = slices.Compact(slices.Sorted(slices.Values(senders)))
+	})
+	return err
+}
+
+// changeAlias changes the Alias of an address, which belongs to id unless that is 0, and returns its account.
+func (w *Writer) changeAlias(
+	ctx context.Context, id mailstore.AccountID, address string, change func(*lookup.Alias),
+) (mailstore.AccountID, error) {
+	local, domain, _ := lookup.SplitAddress(address)
+	t, err := w.cfg.Lookup.Route(ctx, local, domain)
+	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) && !errors.Is(err, lookup.ErrClosed) {
+		return 0, err
+	}
+	if id != 0 && id != t.Account {
+		return 0, mailstore.ErrNoAddress
+	}
+	key := strings.ToLower(t.Address)
+	var added []Grant
+	err = w.ChangeAccount(ctx, t.Account, func(c *AccountChange) error {
+		if !c.hasAddress(key) {
+			return mailstore.ErrNoAddress // it was removed meanwhile
+		}
+		alias := c.Aliases[key]
+		change(&alias)
+		added = w.listNewGrants(t.Address, c.Aliases[key], alias)
+		c.Aliases[key] = alias
+		return nil
+	})
+	w.ReportGrants(ctx, t.Account, err, added...)
+	return t.Account, err
+}
