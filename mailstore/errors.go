@@ -35,6 +35,10 @@ var (
 	ErrExists        = errors.New("already exists")
 )
 
+// ErrDamagedRecord means that a record of the cluster cannot be opened or decoded. It is no ErrDamaged,
+// after which work on many accounts leaves out one and goes on.
+var ErrDamagedRecord = errors.New("a record of the cluster is damaged")
+
 // ClosedError is the ErrSuspended of an account that is closed and not erased yet. Its user cannot
 // read the mail that announces the erasure, so a login with the right password gets this text. A
 // restriction never blocks its own notice (H28).

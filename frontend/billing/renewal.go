@@ -33,7 +33,7 @@ func (s *Service) findToday() lookup.Day { return lookup.FindDay(s.Settings.Find
 // not known. The next event replaces a damaged record.
 func (s *Service) readLastEvent() (time.Time, error) {
 	last, err := lookup.ReadRecord[time.Time](s.Lookup, recordLastEvent)
-	if errors.Is(err, mailstore.ErrDamaged) {
+	if errors.Is(err, mailstore.ErrDamagedRecord) {
 		return time.Time{}, nil
 	}
 	return last, err

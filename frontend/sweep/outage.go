@@ -5,9 +5,11 @@ package sweep
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -36,10 +38,15 @@ func (s *Sweeper) measureHeartbeatAge(h provision.Heartbeat, now time.Time) time
 }
 
 // RenewHeartbeat records that the cluster works, and counts an outage if the last such record is
-// too old. It has a job of its own, because a sweep may take longer than outageAfter.
+// too old or damaged. It has a job of its own, because a sweep may take longer than outageAfter.
 func (s *Sweeper) RenewHeartbeat(ctx context.Context) error {
 	now := s.Settings.FindWaitStart()
 	last, err := lookup.ReadRecord[provision.Heartbeat](s.Lookup, provision.RecordHeartbeat)
+	if errors.Is(err, mailstore.ErrDamagedRecord) {
+		s.Log.Warn("replacing the heartbeat; each pending step and erasure is announced again", "err", err)
+		// The former count of outages is unknown, but is lower than the Unix time.
+		return commit.SetRecord(ctx, s.Commit, provision.RecordHeartbeat, provision.Heartbeat{At: now, Outages: int(now.Unix())})
+	}
 	if err != nil {
 		return err
 	}

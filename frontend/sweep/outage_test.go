@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/cluster/job"
 	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -125,5 +126,16 @@ func TestCloseOnNodeWithWrongClock(t *testing.T) {
 	s.CloseAccount(anna, false)
 	s.Settings.WallClock = nil
 	s.pass(0)
+	s.expectErasureAfter(7 * day)
+}
+
+// The record may have shown an outage, so each wait begins again, also after an earlier outage.
+func TestDamagedHeartbeatCountsAsOutage(t *testing.T) {
+	s := newShop(t)
+	s.closeUnpaid()
+	s.restartAfter(2 * day)
+	s.Is(commit.SetRecord(s.ctx, s.Commit, provision.RecordHeartbeat, "damaged"), nil)
+	s.pass(2 * day)
+	s.ExpectStep(s.Anna, lookup.StepClosed, 3)
 	s.expectErasureAfter(7 * day)
 }

@@ -2,9 +2,11 @@ package rowseal
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore"
 )
 
 // RootOpener is the part of *keyring.Ring that opens the cluster's records.
@@ -26,18 +28,22 @@ func SealRecord(ring RootSealer, name string, plain []byte) ([]byte, error) {
 	return ring.SealRoot(keyring.KindRecord, []byte(name), plain)
 }
 
-// OpenRecord opens and decodes a record of the cluster. An empty record is the zero T.
+// OpenRecord opens and decodes a record of the cluster. An empty record is the zero T. The error is
+// mailstore.ErrDamagedRecord if no node could read it.
 func OpenRecord[T any](ring RootOpener, name string, sealed []byte) (value T, err error) {
 	if len(sealed) == 0 {
 		return value, nil
 	}
 	plain, err := ring.OpenRoot(keyring.KindRecord, []byte(name), sealed)
+	if errors.Is(err, keyring.ErrDamaged) {
+		return value, fmt.Errorf("%w: open %s: %w", mailstore.ErrDamagedRecord, name, err)
+	}
 	if err != nil {
 		return value, fmt.Errorf("open the record %s: %w", name, err)
 	}
 	defer clear(plain)
 	if err := json.Unmarshal(plain, &value); err != nil {
-		return value, fmt.Errorf("decode the record %s: %w", name, err)
+		return value, fmt.Errorf("%w: decode %s: %w", mailstore.ErrDamagedRecord, name, err)
 	}
 	return value, nil
 }

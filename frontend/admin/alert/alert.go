@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -143,11 +144,11 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	known, err := lookup.ReadRecord[state](m.Lookup, recordName)
+	known, err := m.readState(ctx, recordName, status)
 	if err != nil {
 		return err
 	}
-	former, err := lookup.ReadRecord[state](m.Lookup, formerRecordName)
+	former, err := m.readState(ctx, formerRecordName, status)
 	if err != nil {
 		return err
 	}
@@ -162,8 +163,7 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 		return err
 	}
 	m.observe(now, status, lines, known)
-	isSender := m.Leads() || status.hasBrokenMailer(status.Leader)
-	if !isSender || now.Before(m.retry) {
+	if !m.isSender(status) || now.Before(m.retry) {
 		return nil
 	}
 	if err := m.settleFormerRecord(ctx, now, contact, status, former); err != nil {
@@ -186,6 +186,23 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 		return nil
 	}
 	return m.flush(ctx, now, recordName, contact, known.Outbox)
+}
+
+func (m *Mailer) isSender(status Status) bool {
+	return m.Leads() || status.hasBrokenMailer(status.Leader)
+}
+
+// readState reads a record that holds a state. A damaged one counts as empty, so its open lines are
+// mailed again. The node that sends replaces it.
+func (m *Mailer) readState(ctx context.Context, record string, status Status) (state, error) {
+	s, err := lookup.ReadRecord[state](m.Lookup, record)
+	if !errors.Is(err, mailstore.ErrDamagedRecord) {
+		return s, err
+	}
+	if status.Stuck || !m.isSender(status) {
+		return state{}, nil
+	}
+	return state{}, commit.SetRecord(ctx, m.Commit, record, state{})
 }
 
 // observe notes since when each line has been present or absent.

@@ -82,6 +82,8 @@ func (w *world) makeCondition(text string) condition.Condition {
 	switch {
 	case text == "differ":
 		return comparing.New("", "differ")
+	case text == "unreadable":
+		return condition.Unreadable.New("backup", "unreadable")
 	case !isOfNode:
 		return condition.Condition{Code: "of_cluster", Subject: text, Text: text}
 	case slices.Contains(w.status.Uncoded, node):
@@ -346,4 +348,31 @@ func TestAnotherNodeTakesOver(t *testing.T) {
 		}
 		w.expect(c.want...)
 	}
+}
+
+func TestDamagedRecordStopsNoAlert(t *testing.T) {
+	for _, name := range []string{recordName, formerRecordName} {
+		for isStuck, want := range map[bool]string{false: "Problem: a", true: "direct Problem"} {
+			w := newWorld(t)
+			if err := commit.SetRecord(t.Context(), w.configs[0].Commit, name, "damaged"); err != nil {
+				t.Fatal(err)
+			}
+			w.status.Stuck = isStuck
+			w.pass(5*time.Minute, "a")
+			w.expect(want)
+		}
+	}
+}
+
+func TestUnreadablePartResolvesNothing(t *testing.T) {
+	w := newWorld(t)
+	w.pass(time.Minute, "no backup")
+	w.expect("Problem: no backup")
+	w.pass(time.Minute, "unreadable")
+	w.expect("Problem: unreadable")
+	if strings.Contains(w.body, "RESOLVED") {
+		t.Error(w.body)
+	}
+	w.pass(time.Minute, "no backup")
+	w.expect("Resolved: unreadable")
 }

@@ -80,8 +80,13 @@ func (s Status) isFirst() bool {
 	return slices.Contains(s.Up, s.Self) && !slices.ContainsFunc(s.Up, goesBefore)
 }
 
-// hidesLine reports whether a line may be absent only because a node is down.
+// hidesLine reports whether a line may be absent only because a node is down, or because a part of
+// the status is unreadable.
 func (s Status) hidesLine(l line) bool {
+	mayHide := func(c condition.Condition) bool { return c.Code == condition.Unreadable.Code && c.Node == l.Node }
+	if l.Code != condition.Unreadable.Code && slices.ContainsFunc(s.Conditions, mayHide) {
+		return true
+	}
 	if condition.FindKind(l.Code).ComparesNodes {
 		return len(s.Down) > 0
 	}
