@@ -13,6 +13,8 @@ import (
 	"time"
 
 	wire "github.com/miekg/dns"
+
+	"altmail.se/altmail/cluster/ram"
 )
 
 const (
@@ -269,4 +271,11 @@ func (r *Resolver) cacheAnswer(q question, a answer) {
 		r.size -= entry.size
 		delete(r.cache, old)
 	}
+}
+
+// MeasureCache returns the size of the cache of answers.
+func (r *Resolver) MeasureCache() ram.Cache {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return ram.Cache{Used: int64(r.size), Limit: cacheBytes}
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/mbox"
 	"altmail.se/altmail/frontend/provision"
@@ -135,7 +136,7 @@ func (d *download) reserveMemory(n int) error {
 	defer l.mu.Unlock()
 	d.pooled += inventoryStep
 	l.pooled += inventoryStep
-	if d.pooled > inventoryPool-l.pooled {
+	if d.pooled > ram.Scale(inventoryPool)-l.pooled {
 		return mailstore.NewError(mailstore.ErrLimit, "the server has no room for a download of so many messages; "+
 			"try again later, copy your mail with a mail program, or ask your provider for an export")
 	}

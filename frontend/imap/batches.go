@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/ram"
 )
 
 // ahead lets sessions use idle cores. A long command is split into batches, and later
@@ -25,7 +26,7 @@ const (
 func newAhead() ahead {
 	return ahead{
 		running:  semaphore.NewWeighted(int64(runtime.GOMAXPROCS(0))),
-		reserved: semaphore.NewWeighted(maxReserved),
+		reserved: semaphore.NewWeighted(ram.Scale[int64](maxReserved)),
 	}
 }
 

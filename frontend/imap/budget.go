@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"
@@ -112,7 +113,7 @@ func (s *clientSession) reserveMemory(ctx context.Context, size int64) (release 
 		return nil, err
 	}
 	// Parsed addresses and parts can be much larger than a small message.
-	size = min(max(size, 4<<20), maxOversize/2)
+	size = min(max(size, 4<<20), ram.Scale[int64](maxOversize)/2)
 	if err := s.srv.oversize.Acquire(ctx, size); err != nil {
 		own.Release(1)
 		return nil, err

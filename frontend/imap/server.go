@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
@@ -69,10 +70,10 @@ func New(cfg Config) *Server {
 		conns:    cfg.Conns,
 		logins:   cfg.Logins,
 		log:      cfg.Logger,
-		sorting:  semaphore.NewWeighted(maxSorting),
+		sorting:  semaphore.NewWeighted(ram.Scale[int64](maxSorting)),
 		ahead:    newAhead(),
 		accounts: map[mailstore.AccountID]*usage{},
-		oversize: semaphore.NewWeighted(maxOversize),
+		oversize: semaphore.NewWeighted(ram.Scale[int64](maxOversize)),
 	}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)

@@ -7,6 +7,7 @@ import (
 
 	goimap "github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
@@ -35,7 +36,7 @@ const maxSorting = 512 << 20
 func (p *keyPass) reserveMemory(n int) error {
 	s := p.c.s
 	// One account leaves a quarter to the others.
-	if s.usage.sorting.Add(int64(n)) > maxSorting/4*3 || !s.srv.sorting.TryAcquire(int64(n)) {
+	if s.usage.sorting.Add(int64(n)) > ram.Scale[int64](maxSorting)/4*3 || !s.srv.sorting.TryAcquire(int64(n)) {
 		s.usage.sorting.Add(-int64(n))
 		return no(goimap.ResponseCodeLimit, "Too many messages to sort at this time")
 	}

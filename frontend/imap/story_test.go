@@ -143,10 +143,6 @@ type client struct {
 	foreign bool // the server is not ours, so its grammar is not checked
 }
 
-// clientWait is shorter than the server's periodic checks, so that none of them can stand in for a
-// prompt answer.
-const clientWait = 10 * time.Second
-
 func (k *kit) dialFor(t testing.TB) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", k.addr)

@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"
@@ -62,7 +63,7 @@ type Server struct {
 
 // New returns a server.
 func New(cfg Config) *Server {
-	return &Server{cfg: cfg, memory: membudget.NewBudget(listMemory, slog.New(slog.DiscardHandler))}
+	return &Server{cfg: cfg, memory: membudget.NewBudget(ram.Scale[int64](listMemory), slog.New(slog.DiscardHandler))}
 }
 
 // Serve accepts connections until the listener fails, or returns session.ErrClosed after a

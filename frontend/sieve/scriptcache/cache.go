@@ -11,12 +11,14 @@ import (
 	"sync"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 )
 
 const (
-	// maxWeight bounds the bytes of the cache, and those of the scripts of one run.
+	// maxWeight bounds the bytes of the scripts of one run, which must be the same on all nodes.
+	// With ample memory, it is also the size of the cache.
 	maxWeight = 64 << 20
 	// A run that compiles up to smallSource bytes into up to smallWeight bytes needs no slot.
 	smallSource = 16 << 10
@@ -125,8 +127,9 @@ func (c *cache) addEntry(key digest, e *entry) {
 		delete(c.entries, key)
 		c.size -= old.size
 	}
+	capacity := ram.Scale(c.limit)
 	for k, old := range c.entries { // in random order
-		if c.size+e.size <= c.limit {
+		if c.size+e.size <= capacity {
 			break
 		}
 		if old.users == 0 {
@@ -134,10 +137,17 @@ func (c *cache) addEntry(key digest, e *entry) {
 			c.size -= old.size
 		}
 	}
-	if c.size+e.size <= c.limit {
+	if c.size+e.size <= capacity {
 		c.entries[key] = e
 		c.size += e.size
 	}
+}
+
+// MeasureCache returns the size of the cache.
+func MeasureCache() ram.Cache {
+	shared.mu.Lock()
+	defer shared.mu.Unlock()
+	return ram.Cache{Used: int64(shared.size), Limit: int64(ram.Scale(shared.limit))}
 }
 
 // Loader provides the compiled scripts of one run. Until Close, they stay in the cache or
