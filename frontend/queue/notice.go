@@ -2,11 +2,13 @@ package queue
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/notice"
@@ -195,9 +197,59 @@ func (r *Runner) Alert(ctx context.Context, id mailstore.AccountID, q commit.Que
 		r.config().Log.Warn("an account's outgoing mail is held; see altmail queue list",
 			"account", id, "reason", q.Hold.String(), "limit", r.nameExceeded(ctx, id))
 	}
-	if err := r.alertUser(ctx, id, alerts[q.Hold]); err != nil {
+	if err := r.alertUser(ctx, commit.NewOp(), id, alerts[q.Hold]); err != nil {
 		r.config().Log.Error("could not notify a user of held mail", "account", id, "err", err)
 	}
+}
+
+var backlogAlert = alert{"Some of your mail was not forwarded", `Too much of your outgoing mail is still waiting to be sent, probably because an
+address that you forward to takes no mail at the moment. So some new messages
+were not forwarded, and they will not be forwarded later. They are in this
+mailbox.
+
+Forwarding continues by itself when the waiting mail has left. Until then, read
+your mail here. You get this notice at most once a day.`}
+
+// maxBacklogAlerts is the number of recent alerts about a backlog that a node remembers. A forgotten
+// one costs a log entry, and the user gets no second notice.
+const maxBacklogAlerts = 4096
+
+// AlertBacklog is called when a target has got no copy of a message, whose size is in bytes. If the
+// queue had no room for that many copies, it informs the operator's log and the account's INBOX.
+// The account gets one such notice a day (UTC) from all nodes together.
+func (r *Runner) AlertBacklog(ctx context.Context, id mailstore.AccountID, copies, size int) {
+	if err := r.alertBacklog(ctx, id, copies, size); err != nil {
+		r.config().Log.Error("could not notify a user of mail that was not forwarded", "account", id, "err", err)
+	}
+}
+
+func (r *Runner) alertBacklog(ctx context.Context, id mailstore.AccountID, copies, size int) error {
+	cfg := r.config()
+	a, err := cfg.Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	now := time.UnixMilli(int64(cfg.Lookup.Time(a.Group()))).UTC()
+	sending, err := a.Sending(now)
+	if err != nil {
+		return err
+	}
+	if cfg.Limits.HasRoomToForward(sending, copies, size) {
+		return nil
+	}
+	// All nodes derive the same operation id, which the group executes once within a day (R13).
+	sum := sha256.Sum256(fmt.Appendf(nil, "backlog alert %v %s", id, now.Format(time.DateOnly)))
+	op := cluster.OpID(sum[:16])
+	if isKnown, _ := r.backlogAlerts.ContainsOrAdd(op, struct{}{}); isKnown {
+		return nil
+	}
+	if err := r.alertUser(ctx, op, id, backlogAlert); err != nil {
+		r.backlogAlerts.Remove(op)
+		return err
+	}
+	cfg.Log.Warn("some of an account's mail is not forwarded, because too much waits in the queue; "+
+		"see altmail queue list", "account", id)
+	return nil
 }
 
 // nameExceeded returns the names of the daily limits that an account has reached, for the log.
@@ -213,14 +265,14 @@ func (r *Runner) nameExceeded(ctx context.Context, id mailstore.AccountID) strin
 	return sending.Exceeded.String()
 }
 
-func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, what alert) error {
+func (r *Runner) alertUser(ctx context.Context, op cluster.OpID, id mailstore.AccountID, what alert) error {
 	a, err := r.config().Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
 	raw := notice.Compose(r.config().Brand.ReadProvider(), lookup.RecipientDomain(a.Address()),
 		"<"+a.Address()+">", what.subject, what.text, time.Now())
-	return r.deliverNotice(ctx, id, raw)
+	return r.deliverNotice(ctx, op, id, raw)
 }
 
 // Confirm stores the notice that a submitted message reached local recipients that had
@@ -266,15 +318,15 @@ func (r *Runner) storeConfirmation(ctx context.Context, id mailstore.AccountID, 
 		return fmt.Errorf("find the user's time zone: %w", err)
 	}
 	report.Arrived = report.Arrived.In(zone)
-	return r.deliverNotice(ctx, id, dsn.Compose(report))
+	return r.deliverNotice(ctx, commit.NewOp(), id, dsn.Compose(report))
 }
 
-// deliverNotice puts a notice into an account's INBOX.
-func (r *Runner) deliverNotice(ctx context.Context, id mailstore.AccountID, raw []byte) error {
+// deliverNotice puts a notice into an account's INBOX, once for each op.
+func (r *Runner) deliverNotice(ctx context.Context, op cluster.OpID, id mailstore.AccountID, raw []byte) error {
 	m, err := ingest.Message(raw)
 	if err != nil {
 		return err
 	}
 	to := commit.Recipient{Account: id, Prefix: []byte("Return-Path: <>\r\n"), Note: "a notice from this server"}
-	return r.config().Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{to})[0]
+	return r.config().Commit.Deliver(ctx, op, &m, []commit.Recipient{to})[0]
 }

@@ -13,6 +13,9 @@ import (
 // relayFaultAge is how long the fault of a relay is reported if no further mail tries it.
 const relayFaultAge = time.Hour
 
+// noRelay is the fault of a domain without a relay.
+const noRelay = "no route names it; add one with altmail route set DOMAIN --relay HOST:PORT"
+
 // Relays passes incoming mail for domains that are partly here to their other servers. It queues
 // nothing. The sender waits for the other server's answer, and so stays responsible for mail that is
 // refused: no bounce goes to the sender of incoming mail (P11).
@@ -41,11 +44,15 @@ func (r *Relays) FindRoute(domain string) (*Route, error) {
 	if err != nil {
 		return nil, err
 	}
+	return findRelayRoute(routes, domain), nil
+}
+
+func findRelayRoute(routes []Route, domain string) *Route {
 	i := slices.IndexFunc(routes, func(to Route) bool { return to.Destination == domain && to.Relay != "" })
 	if i < 0 {
-		return nil, nil
+		return nil
 	}
-	return &routes[i], nil
+	return &routes[i]
 }
 
 // Send runs one transaction with the relay of a result of FindRoute. It returns one result for all
@@ -112,7 +119,17 @@ func (r *Relays) findState(domain string) *relayState {
 	return r.domains[domain]
 }
 
-// ListFaults returns, by domain, why the last transaction of this node with a relay has failed.
+// NoteMissingRoute records that incoming mail was deferred because a domain that is partly here has no relay.
+func (r *Relays) NoteMissingRoute(domain string) {
+	state := r.findState(domain)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	state.fault = noRelay
+	state.failedAt = time.Now()
+}
+
+// ListFaults returns, by domain, why this node could not pass on the last mail for a relay. A fault ends
+// when the domain gets or loses its relay.
 func (r *Relays) ListFaults() (map[string]string, error) {
 	routes, err := r.Routes()
 	if err != nil {
@@ -121,10 +138,10 @@ func (r *Relays) ListFaults() (map[string]string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	faults := map[string]string{}
-	for _, route := range routes {
-		state := r.domains[route.Destination]
-		if state != nil && state.fault != "" && time.Since(state.failedAt) < relayFaultAge {
-			faults[route.Destination] = state.fault
+	for domain, state := range r.domains {
+		lacksRelay := findRelayRoute(routes, domain) == nil
+		if state.fault != "" && time.Since(state.failedAt) < relayFaultAge && lacksRelay == (state.fault == noRelay) {
+			faults[domain] = state.fault
 		}
 	}
 	return faults, nil

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/maillog"
@@ -86,6 +88,8 @@ type Runner struct {
 	stats   counters
 	start   time.Time // of New, with its monotonic reading
 
+	backlogAlerts *lru.Cache[cluster.OpID, struct{}] // those that this node has delivered
+
 	// results outlives Run's context, so that a stopping node still records replies.
 	results     context.Context
 	stopResults context.CancelFunc
@@ -134,6 +138,7 @@ func New(cfg Config) *Runner {
 		paces:   map[string]time.Time{},
 		listed:  map[string]Blocklisting{},
 	}
+	r.backlogAlerts, _ = lru.New[cluster.OpID, struct{}](maxBacklogAlerts) // it fails only for a size below 1
 	r.cfg.Store(&cfg)
 	r.results, r.stopResults = context.WithCancel(context.Background())
 	r.health.Store(&smtpclient.Health{CanSend: true})

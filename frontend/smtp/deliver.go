@@ -1,6 +1,7 @@
 package smtp
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -52,7 +53,7 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		if n < len(results) && results[n] == nil {
 			s.traceSubmitted(tx, id, &to[n])
 		}
-		s.reportForwarding(tx, id, &to[n])
+		s.reportForwarding(tx, m, id, &to[n])
 	}
 	s.reportSkipped(tx, id)
 	s.sendSuccessDSN(tx, m, id, errs)
@@ -148,9 +149,17 @@ func (s *session) logFailure(id string, err error) {
 }
 
 // reportForwarding alerts and logs if the queue has held or refused copies of a delivery.
-func (s *session) reportForwarding(tx *transaction, id string, to *commit.Recipient) {
+func (s *session) reportForwarding(tx *transaction, m *commit.Message, id string, to *commit.Recipient) {
 	if out := s.srv.config().Outbound; out != nil {
 		out.Runner.Alert(s.srv.ctx, to.Account, to.Queued)
+		copies, isLeftOut := 1, to.LeftOut // a redirect is one copy
+		if f := to.Forward; f != nil {
+			copies = len(f.To)
+			isLeftOut = isLeftOut || errors.Is(f.Err, mailstore.ErrOverQuota)
+		}
+		if isLeftOut {
+			out.Runner.AlertBacklog(s.srv.ctx, to.Account, copies, len(m.Raw))
+		}
 	}
 	if to.LeftOut {
 		s.logNotForwarded(id, to.Account,

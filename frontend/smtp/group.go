@@ -33,8 +33,8 @@ type skippedMember struct {
 	reason       *gosmtp.SMTPError
 }
 
-// routeGroup finds the members that take a message. One that is full, closed or unpaid is skipped. If
-// all are, the error is temporary if that of any member is.
+// routeGroup finds the members that take a message. If all are full, closed or unpaid, the error is
+// temporary if that of any member is.
 func (d *storeDirectory) routeGroup(ctx context.Context, g lookup.GroupAddress, size int64) (Recipient, error) {
 	targets, err := d.store.ListMembers(g)
 	if err != nil {
@@ -43,10 +43,7 @@ func (d *storeDirectory) routeGroup(ctx context.Context, g lookup.GroupAddress, 
 	members := &Members{address: g.Address}
 	refusal := mailstore.ErrNoAddress
 	for _, t := range targets {
-		r, err := d.admitTarget(ctx, t, size)
-		if t.Step == lookup.StepClosed {
-			err = d.refuseClosed()
-		}
+		r, err := d.routeMember(ctx, t, size)
 		switch reason := routeReply(MX, err); reason {
 		case nil:
 			members.able = append(members.able, r)
@@ -61,12 +58,61 @@ func (d *storeDirectory) routeGroup(ctx context.Context, g lookup.GroupAddress, 
 		}
 	}
 	if len(members.able) > 0 {
-		return Recipient{Members: members}, nil
+		return Recipient{Members: members}, d.includeRestricted(ctx, members, size)
 	}
 	if err := d.checkDirectoryComplete(); err != nil {
 		return Recipient{}, err
 	}
 	return Recipient{}, refusal
+}
+
+// routeMember answers for a member as Route does for the member's own address.
+func (d *storeDirectory) routeMember(ctx context.Context, member lookup.Target, size int64) (Recipient, error) {
+	switch {
+	case member.Refusal == nil:
+		return d.admitTarget(ctx, member, size)
+	case errors.Is(member.Refusal, lookup.ErrPaymentWaits):
+		return Recipient{}, errDeferred
+	case errors.Is(member.Refusal, lookup.ErrClosed):
+		return Recipient{}, d.refuseClosed()
+	}
+	return Recipient{}, member.Refusal
+}
+
+// includeRestricted gives the full and the unpaid members a message that another member takes, because
+// its sender will not repeat it. Those that are closed or would exceed twice their quota stay skipped.
+func (d *storeDirectory) includeRestricted(ctx context.Context, members *Members, size int64) error {
+	var skipped []skippedMember
+	for _, m := range members.skipped {
+		fits, err := d.fitsAllowance(ctx, m, size)
+		if err != nil {
+			return err
+		}
+		if fits {
+			members.able = append(members.able, Recipient{Account: m.Account, Group: m.Group, Address: m.Address})
+		} else {
+			skipped = append(skipped, m)
+		}
+	}
+	members.skipped = skipped
+	return nil
+}
+
+// fitsAllowance reports whether a member is open, and stays within twice its quota with a message.
+func (d *storeDirectory) fitsAllowance(ctx context.Context, m skippedMember, size int64) (bool, error) {
+	if m.Step == lookup.StepClosed || m.reason == errUnknown {
+		return false, nil
+	}
+	q, err := d.store.Quota(ctx, m.Account, false)
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	q.LimitBytes *= 2
+	q.LimitMessages *= 2
+	return !isOverQuota(q, uint64(max(size, 0))), nil
 }
 
 // addMembers adds a recipient for each member of a group address, or none if it returns an error.

@@ -74,14 +74,16 @@ func TestMembersShareOneMessage(t *testing.T) {
 	}
 }
 
-func TestUnableMemberIsSkipped(t *testing.T) {
+// The sender does not repeat a message that one member has taken, so the others get it now or never.
+func TestRestrictedMemberGetsWhatAnotherTakes(t *testing.T) {
 	for name, c := range map[string]struct {
 		disable func(*provider, *lookup.Account)
+		ofFour  uint32
 		ifAll   string
 	}{
-		"full":     {func(p *provider, a *lookup.Account) { p.must(p.s.Commit.SetQuota(p.Context(), a.ID(), 0, 1)) }, "452 4.2.2"},
-		"deferred": {func(p *provider, a *lookup.Account) { p.setTerms(a, lookup.StepDeferred, lookup.Plan{}) }, "450 4.2.1"},
-		"closed":   {func(p *provider, a *lookup.Account) { p.setTerms(a, lookup.StepClosed, lookup.Plan{}) }, "550 5.1.1"},
+		"full":     {func(p *provider, a *lookup.Account) { p.must(p.s.Commit.SetQuota(p.Context(), a.ID(), 0, 1)) }, 2, "452 4.2.2"},
+		"deferred": {func(p *provider, a *lookup.Account) { p.setTerms(a, lookup.StepDeferred, lookup.Plan{}) }, 4, "450 4.2.1"},
+		"closed":   {func(p *provider, a *lookup.Account) { p.setTerms(a, lookup.StepClosed, lookup.Plan{}) }, 1, "550 5.1.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newGroupProvider(t)
@@ -90,9 +92,11 @@ func TestUnableMemberIsSkipped(t *testing.T) {
 			p.must(p.s.Commit.AddAddress(t.Context(), p.s.AddAccount("cia@here.example", "secret"), "*@here.example"))
 			p.sendToTeam(MX)
 			c.disable(p, p.anna)
-			p.sendToTeam(MX)
-			p.inbox(p.anna, 1)
-			p.inbox(p.bo, 2)
+			for range 3 {
+				p.sendToTeam(MX)
+			}
+			p.inbox(p.anna, c.ofFour)
+			p.inbox(p.bo, 4)
 			p.setTerms(p.bo, lookup.StepClosed, lookup.Plan{})
 			p.expectAtRcpt("team@here.example", c.ifAll)
 		})

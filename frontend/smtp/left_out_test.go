@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/queue"
@@ -24,10 +25,10 @@ func TestLeftOutTargetKeepsMessage(t *testing.T) {
 		header  string
 		alerts  uint32
 	}{
-		"backlog and keep":     {limits: backlog, targets: []string{slow, good}, script: "keep;"},
-		"backlog and discard":  {limits: backlog, targets: []string{slow, good}, script: "discard;"},
-		"backlog and redirect": {limits: backlog, targets: []string{slow}, script: redirect},
-		"backlog of redirect":  {limits: backlog, script: `redirect "` + slow + `";` + redirect},
+		"backlog and keep":     {limits: backlog, targets: []string{slow, good}, script: "keep;", alerts: 1},
+		"backlog and discard":  {limits: backlog, targets: []string{slow, good}, script: "discard;", alerts: 1},
+		"backlog and redirect": {limits: backlog, targets: []string{slow}, script: redirect, alerts: 1},
+		"backlog of redirect":  {limits: backlog, script: `redirect "` + slow + `";` + redirect, alerts: 1},
 		"daily limit":          {limits: commit.SendLimits{NewRecipients: 1}, targets: []string{slow, "new@a.example"}, script: "discard;", alerts: 1},
 		"repeated redirect":    {script: `redirect "` + slow + `";` + redirect, header: "Message-ID: <0@x.example>\r\n"},
 	} {
@@ -57,6 +58,45 @@ func TestLeftOutTargetKeepsMessage(t *testing.T) {
 				t.Errorf("the log has %d lines about the target, want 1:\n%s", got, out.String())
 			}
 			p.inbox(p.bo, 1+x.alerts)
+		})
+	}
+}
+
+// A user hears once a day that a full queue has left out copies, however many nodes take the mail.
+func TestBacklogNotice(t *testing.T) {
+	const bo = "bo@here.example"
+	text := strings.Repeat("a line of the message\r\n", 100)
+	for name, limits := range map[string]commit.SendLimits{"entries": {Entries: 4}, "bytes": {Bytes: 12_000}} {
+		t.Run(name, func(t *testing.T) {
+			p := newProvider(t)
+			p.limits = limits
+			p.s.Advance(time.Until(time.Now().Truncate(24 * time.Hour).Add(25 * time.Hour))) // far from midnight
+			p.must(p.s.Commit.SetOwnForward(t.Context(), p.bo.ID(), bo, []string{"slow@a.example"}))
+			var received uint32
+			send := func(c *client, n int) {
+				for range n {
+					c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<" + bo + ">\nS: 250")
+					c.data("From: a@x.example\r\n\r\n"+text, "250")
+					received++
+				}
+			}
+			first, second := p.connect(MX), p.connect(MX)
+			send(first, 2)
+			p.inbox(p.bo, received)
+			send(first, 3)
+			p.inbox(p.bo, received+1)
+			send(second, 3)
+			p.inbox(p.bo, received+1)
+
+			before, _ := p.s.Solo(p.bo.Group()).Counts()
+			send(first, 1)
+			if after, _ := p.s.Solo(p.bo.Group()).Counts(); after-before > 2 {
+				t.Errorf("a further message took %d proposals, want one to store it and one for its copy", after-before)
+			}
+
+			p.s.Advance(24 * time.Hour)
+			send(first, 2)
+			p.inbox(p.bo, received+2)
 		})
 	}
 }

@@ -65,6 +65,7 @@ func (s *session) routeOutside(ctx context.Context, tx *transaction, r *rcpt, lo
 		return err
 	}
 	if r.relay == nil {
+		out.Relays.NoteMissingRoute(clean)
 		return errMayBeAway
 	}
 	r.outside = true

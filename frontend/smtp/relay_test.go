@@ -212,3 +212,21 @@ func TestMailFromTheOtherServerIsNotMarked(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingRelayIsReported(t *testing.T) {
+	d := newSplitDomain(t)
+	expectFaults := func(want int) {
+		t.Helper()
+		if faults, err := d.relays.ListFaults(); err != nil || len(faults) != want {
+			t.Fatalf("faults %q, want %d; error %v", faults, want, err)
+		}
+	}
+	routes := d.routes
+	d.routes = nil
+	d.expectAtRcpt("anna@here.example", "250")
+	expectFaults(0) // the MX records may still name the other server
+	d.expectAtRcpt("olle@here.example", "450 4.4.4")
+	expectFaults(1)
+	d.routes = routes
+	expectFaults(0)
+}

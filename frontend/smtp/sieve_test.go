@@ -37,7 +37,7 @@ func TestDeclinedForwardIsNotDiscarded(t *testing.T) {
 		"sent":       {header: "From: a@x.example", queued: 1},
 		"impostor":   {header: "From: anna@here.example", stored: 1},
 		"copies":     {header: "X-Loop: other; copies=1", stored: 1},
-		"queue full": {header: "From: a@x.example", full: true, stored: 1},
+		"queue full": {header: "From: a@x.example", full: true, stored: 2}, // with the notice about the backlog
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newProvider(t)

@@ -105,6 +105,7 @@ func TestClosedAccount(t *testing.T) {
 func TestConcealedAccountIsUnknown(t *testing.T) {
 	p := newProvider(t)
 	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	p.setGroup("team@here.example", p.bo)
 	p.must(p.s.Commit.ChangeAccount(t.Context(), p.bo.ID(), func(c *commit.AccountChange) error {
 		c.Terms.Closure = lookup.Closure{By: "user", Concealed: true}
 		return nil
@@ -113,7 +114,7 @@ func TestConcealedAccountIsUnknown(t *testing.T) {
 		p.must(commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
 		c := p.connect(MX)
 		c.talk("C: MAIL FROM:<a@x.example>\nS: 250")
-		for _, local := range []string{"bo", "bo+tag", "caught"} {
+		for _, local := range []string{"bo", "bo+tag", "caught", "team"} {
 			c.talk("C: RCPT TO:<" + local + "@here.example>\nS: 550 5.1.1")
 		}
 	}

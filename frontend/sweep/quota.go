@@ -281,8 +281,17 @@ func (s *Sweeper) composeQuotaNotice(a *lookup.Account, q lookup.Quota, level qu
 	if err != nil {
 		return "", err
 	}
+	groups, err := s.Lookup.ListGroups()
+	if err != nil {
+		return "", err
+	}
 	var b strings.Builder
 	fmt.Fprintf(&b, quotaEffects[level], a.Address())
+	isMember := func(g lookup.GroupAddress) bool { return slices.Contains(g.Members, a.ID()) }
+	if i := slices.IndexFunc(groups, isMember); i >= 0 {
+		fmt.Fprintf(&b, "\nMail for an address that you share, such as %s, does not wait if others get it. "+
+			"You get it too until you use twice your space, and then you miss it.\n", groups[i].Address)
+	}
 	if q.LimitBytes > 0 {
 		fmt.Fprintf(&b, "\nYou use %s of %s.\n", humanize.IBytes(q.UsedBytes), humanize.IBytes(q.LimitBytes))
 	}

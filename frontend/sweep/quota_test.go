@@ -286,3 +286,18 @@ func TestQuotaAndFolderRecordBytes(t *testing.T) {
 		t.Errorf("got %s, error %v", got, err)
 	}
 }
+
+func TestQuotaNoticeWarnsMemberOfGroup(t *testing.T) {
+	s := newShop(t)
+	for address, member := range map[string]mailstore.AccountID{"team@example.org": s.Anna, "other@example.org": s.Bo} {
+		s.Is(s.Commit.ChangeGroup(s.ctx, address, func(g *lookup.GroupAddress) error {
+			*g = lookup.GroupAddress{Address: address, Members: []mailstore.AccountID{member}}
+			return nil
+		}), nil)
+	}
+	text, err := s.sweeper.composeQuotaNotice(s.Store.Open(s.Anna), lookup.Quota{UsedBytes: 1, LimitBytes: 1}, levelFull)
+	s.Is(err, nil)
+	if !strings.Contains(text, "team@example.org") || strings.Contains(text, "other@") {
+		t.Error(text)
+	}
+}
