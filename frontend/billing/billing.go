@@ -49,6 +49,8 @@ type Service struct {
 
 	// refusalLogged is the Unix minute of the last line about a wrong signature.
 	refusalLogged atomic.Int64
+	// refused describes the last request that had a signature, if that was refused.
+	refused atomic.Pointer[refusedSignature]
 }
 
 // New returns a Service for the cluster that the rules apply to.
@@ -160,10 +162,23 @@ func (s *Service) handleEvent(ctx context.Context, e stripe.Event) error {
 			return err
 		}
 	}
-	if err := s.advanceItem(ctx, item); err != nil {
+	err = s.advanceItem(ctx, item)
+	if isTemporary(err) && !found {
+		return errors.Join(err, s.leaveToSweep(ctx, item))
+	}
+	if err != nil {
 		return err
 	}
 	return s.retrySubscription(ctx, e.Subscription)
+}
+
+// leaveToSweep stores an item that could not be applied in time, as while this node loads its accounts.
+// The sweep applies it before it takes an account's next step, which may be due before Stripe repeats it.
+func (s *Service) leaveToSweep(ctx context.Context, item Item) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	defer cancel()
+	item.Reason = "the first attempt was interrupted; it is tried again"
+	return s.storeItem(ctx, item)
 }
 
 // retrySubscription tries the items of a subscription again. It follows each of its events. So if

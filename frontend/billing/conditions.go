@@ -28,6 +28,14 @@ var (
 		Meaning:  "Subscriptions should have renewed, and Stripe has reported neither a payment nor a failure. Their accounts take no step of non-payment.",
 		Remedy:   "Check the webhook in Stripe's dashboard, and catch up with `altmail billing import`. See `altmail billing status`.",
 	})
+	webhookRefused = condition.Define(condition.Kind{
+		Code:     "webhook_refused",
+		Severity: condition.Warning,
+		Meaning: "Within the last day, a node has refused the signature of a webhook, and no event has come from Stripe. " +
+			"The secret or the clock is wrong, or a stranger has sent the request.",
+		Remedy: "If Stripe's dashboard shows failed deliveries, check the clock, run `altmail billing enable` with the " +
+			"right secret, and catch up with `altmail billing import`.",
+	})
 	payingTwice = condition.Define(condition.Kind{
 		Code:     "customers_paying_twice",
 		Severity: condition.Warning,

@@ -1,14 +1,18 @@
 package billing
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
 	"net/http"
+	"time"
 
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/frontend/stripe"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 const (
@@ -16,6 +20,8 @@ const (
 	WebhookPath = "/billing/stripe"
 	// maxBody bounds an event in bytes. An invoice with ten lines has about 20 KB.
 	maxBody = 512 << 10
+	// refusalAge is how long a refused signature is reported, and how long a genuine event prevents that.
+	refusalAge = 24 * time.Hour
 )
 
 var (
@@ -48,6 +54,7 @@ func (s *Service) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if errors.Is(err, stripe.ErrSignature) || errors.Is(err, stripe.ErrTime) {
 		s.logRefusal(err)
+		s.recordRefusal(r)
 	}
 	for refusal, status := range refusals {
 		if errors.Is(err, refusal) {
@@ -68,6 +75,45 @@ func (s *Service) logRefusal(err error) {
 	if s.refusalLogged.Swap(minute) != minute {
 		s.Log.Warn("refused a webhook; if Stripe sent it, check the secret (altmail billing enable) and the clock", "err", err)
 	}
+}
+
+// refusedSignature describes a request that was refused for its signature.
+type refusedSignature struct {
+	at       time.Time
+	endpoint []byte // the sealed record with the secrets of that time
+}
+
+// recordRefusal notes a request whose signature was refused. One without any is not from Stripe.
+func (s *Service) recordRefusal(r *http.Request) {
+	if r.Header.Get(stripe.SignatureHeader) == "" {
+		return
+	}
+	sealed, err := s.Lookup.RecallSealedRecord(lookup.RecordStripe)
+	if err != nil {
+		s.Log.Warn("could not read the webhook's secrets", "err", err)
+		return
+	}
+	s.refused.Store(&refusedSignature{at: s.Now(), endpoint: sealed})
+}
+
+// ListNodeWarnings returns a line of cluster status if this node has lately refused a signature under the
+// present secrets. Any stranger can send one, so it returns none while genuine events arrive.
+func (s *Service) ListNodeWarnings() []condition.Condition {
+	refused := s.refused.Load()
+	if refused == nil || s.Now().Sub(refused.at) > refusalAge {
+		return nil
+	}
+	sealed, secretsErr := s.Lookup.RecallSealedRecord(lookup.RecordStripe)
+	last, lastErr := s.readLastEvent()
+	if secretsErr != nil || lastErr != nil {
+		return []condition.Condition{condition.Unreadable.New("webhook", "the state of the webhook cannot be read; run: altmail check")}
+	}
+	if !bytes.Equal(sealed, refused.endpoint) || s.Now().Sub(last) < refusalAge {
+		return nil
+	}
+	return []condition.Condition{webhookRefused.New("",
+		"it has refused the signature of a webhook, and no event has come from Stripe for a day; if Stripe's dashboard "+
+			"shows failed deliveries, check the clock, and give the right secret to altmail billing enable")}
 }
 
 func (s *Service) receiveWebhook(w http.ResponseWriter, r *http.Request) error {
@@ -97,6 +143,7 @@ func (s *Service) receiveWebhook(w http.ResponseWriter, r *http.Request) error {
 	if err := s.verifySignature(ctx, signature, body); err != nil {
 		return err
 	}
+	s.refused.Store(nil)
 	conn.RecordLogin()
 	e, err := stripe.ParseEvent(body)
 	if err != nil {
