@@ -13,7 +13,7 @@ var (
 		Code:     "node_down",
 		Severity: Problem,
 		Meaning:  "A node does not answer the node that was asked.",
-		Remedy:   "Run `systemctl status altmail` there. If it is lost, run `altmail cluster evict NODE`.",
+		Remedy:   "Run `systemctl status altmail` there. A node that returns catches up by itself. If it is lost for good, run `altmail cluster evict NODE`.",
 	})
 	DiskFull = Define(Kind{
 		Code:     "disk_full",

@@ -85,15 +85,28 @@ func (v *clusterView) checkNode(n member.Node) (out []condition.Condition) {
 		}
 		return out
 	}
-	out = append(out, condition.NodeDown.New("", "node %s does not answer; run there: systemctl status altmail. "+
-		"If it runs, check its address and its name in DNS there: altmail config check. "+
-		"To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict %[1]s", n.Name))
+	advice := "run there: systemctl status altmail. " +
+		"If it runs, check its address and its name in DNS there: altmail config check"
+	// Without a majority, this node may be the one that is cut off, and the others may be healthy.
+	if v.reachesMajority() {
+		advice += ". If it is still in DNS, this prints the line to remove: altmail domain dns --check. " +
+			"If it is lost for good: altmail cluster evict " + n.Name
+	}
+	out = append(out, condition.NodeDown.New("", "node %s does not answer; %s", n.Name, advice))
 	hasData := slices.ContainsFunc(v.running, func(g *adminpb.GroupStatus) bool { return findReplica(g, n.ID) != nil })
 	if len(v.groups) > 0 && !n.Leaving && !hasData {
 		out = append(out, nodeEmpty.New("", "%s has joined but holds no data: "+
 			"start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
 	}
 	return out
+}
+
+// reachesMajority reports whether most voters of each group answer this node.
+func (v *clusterView) reachesMajority() bool {
+	return !slices.ContainsFunc(v.running, func(g *adminpb.GroupStatus) bool {
+		census := v.countReplicas(g, nil)
+		return census.answering < census.findMajority()
+	})
 }
 
 // addSickness adds to a node's conditions what the others have measured of it, if it is sick.
@@ -165,8 +178,11 @@ func (v *clusterView) checkGroups() (out []condition.Condition) {
 		}
 	}
 	if len(leaderless) > 0 {
-		out = append(out, leaderMissing.New("",
-			"%s no leader; start the other nodes (systemctl start altmail)", sayGroupsHave(leaderless)))
+		advice := "; start the other nodes (systemctl start altmail)"
+		if len(v.nodes) == 1 {
+			advice = waitAdvice
+		}
+		out = append(out, leaderMissing.New("", "%s no leader%s", sayGroupsHave(leaderless), advice))
 	}
 	if len(belowLevel) > 0 {
 		out = append(out, levelPending.New("", "%s not reached feature level %d yet"+waitAdvice, sayGroupsHave(belowLevel), level))

@@ -212,3 +212,25 @@ func TestStatusNamesASickNode(t *testing.T) {
 		}
 	}
 }
+
+// A node that is cut off sees the healthy nodes as down, so it must not advise their eviction.
+func TestEvictionIsAdvisedOnlyWithMajority(t *testing.T) {
+	for nodes, want := range map[string]bool{"up up down": true, "up down down": false, "up up down down copy": false} {
+		text := fmt.Sprint(buildView(nodes).listConditions())
+		if got := strings.Contains(text, "altmail cluster evict"); got != want {
+			t.Errorf("%s: the advice to evict is %t, want %t: %s", nodes, got, want, text)
+		}
+	}
+}
+
+// A restored node is alone, and has no leader for a moment after its start.
+func TestLoneNodeIsNotToldToStartOthers(t *testing.T) {
+	for nodes, want := range map[string]bool{"follower": false, "follower down down": true} {
+		v := buildView(nodes)
+		v.running[0].Leader = ""
+		text := fmt.Sprint(v.checkGroups())
+		if got := strings.Contains(text, "start the other nodes"); got != want {
+			t.Errorf("%s: the advice to start the others is %t, want %t: %s", nodes, got, want, text)
+		}
+	}
+}
