@@ -58,6 +58,13 @@ var (
 		Meaning:  "Erasures and steps of non-payment cannot be announced without a default postmaster that can send.",
 		Remedy:   "Resume that account, or run `altmail domain postmaster ADDRESS`.",
 	})
+	passwordLinkFailed = condition.Define(condition.Kind{
+		Code:     "password_link_failed",
+		Severity: condition.Warning,
+		Meaning:  "Within the last hour, a node could not mail a link for a new password to a recovery address.",
+		Remedy: "Read the reason with `journalctl -u altmail -g 'password link'`. Let the default postmaster send, " +
+			"or choose another with `altmail domain postmaster ADDRESS`.",
+	})
 	erasureOverdue = condition.Define(condition.Kind{
 		Code:     "erasure_overdue",
 		Severity: condition.Warning,

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -41,6 +42,8 @@ type Notifier struct {
 	Settings *Settings
 
 	replacedOps sync.Map // see queueNotice; emptied when a sweep has left nothing to repeat
+	// secretFailed is the time of the last MailSecretOutside if that has failed.
+	secretFailed atomic.Pointer[time.Time]
 }
 
 // DeriveOp returns the operation id of a notice, which is the same at every node and attempt.

@@ -5,11 +5,16 @@ package provision
 
 import (
 	"context"
+	"time"
 
+	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
+
+// secretFailureAge is how long the status reports a failure of MailSecretOutside.
+const secretFailureAge = time.Hour
 
 // MailOutside sends a notice through an account's queue, so its user can follow it and gets its bounce.
 func (s *Notifier) MailOutside(ctx context.Context, a *lookup.Account, to, subject, text string) error {
@@ -19,6 +24,29 @@ func (s *Notifier) MailOutside(ctx context.Context, a *lookup.Account, to, subje
 // MailSecretOutside is MailOutside for a text that nobody here may read. It goes through the default
 // postmaster's queue, whatever the state of its user's account, and causes no bounce.
 func (s *Notifier) MailSecretOutside(ctx context.Context, to, subject, text string) error {
+	err := s.queueAsPostmaster(ctx, to, subject, text)
+	if err != nil {
+		if !isInterruption(ctx, err) { // an outage has lines of its own
+			s.secretFailed.Store(new(time.Now()))
+		}
+		return err
+	}
+	s.secretFailed.Store(nil)
+	return nil
+}
+
+// ListNodeWarnings returns a line of cluster status if this node's last MailSecretOutside has failed lately.
+func (s *Notifier) ListNodeWarnings() []condition.Condition {
+	failed := s.secretFailed.Load()
+	if failed == nil || time.Since(*failed) > secretFailureAge {
+		return nil
+	}
+	return []condition.Condition{passwordLinkFailed.New("",
+		"it could not mail a link for a new password, which the default postmaster sends; "+
+			"for the reason and the account run there: journalctl -u altmail -g 'password link'")}
+}
+
+func (s *Notifier) queueAsPostmaster(ctx context.Context, to, subject, text string) error {
 	if err := s.checkPostmaster(ctx); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -254,24 +255,26 @@ func (s *Service) mailHeldGrants(ctx context.Context, id mailstore.AccountID) er
 		return err
 	}
 	// Nearly every call ends after this local read. What a lagging node misses goes with a later mail.
-	taken, _, err := lookup.ReadAccountRecord[[]commit.Grant](a, heldName)
+	held, _, err := lookup.ReadAccountRecord[[]commit.Grant](a, heldName)
 	if err != nil {
 		return err
 	}
-	if len(taken) == 0 {
+	if len(held) == 0 {
 		return nil
 	}
-	err = commit.ChangeAccountRecord(ctx, s.Commit, id, heldName, func(waiting *[]commit.Grant) error {
-		taken, *waiting = *waiting, nil
+	return commit.ChangeAccountRecord(ctx, s.Commit, id, heldName, func(waiting *[]commit.Grant) error {
+		if len(*waiting) == 0 {
+			return nil
+		}
+		// The operation id follows from the record, so a repetition by any node stores no second mail.
+		// An account gets this mail once, so it is not counted: failed attempts would use up the limit.
+		op := provision.DeriveOp(fmt.Sprintln("held grants", id, *waiting))
+		if err := s.Notifier.NotifyUserOnce(ctx, op, id, noticeSubject, s.formatNotice(*waiting, false)); err != nil {
+			return err
+		}
+		*waiting = nil
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	if len(taken) == 0 {
-		return nil
-	}
-	return s.sendNotice(ctx, id, taken)
 }
 
 // sendNotice mails the user about grants, within the daily limit.

@@ -40,6 +40,9 @@ func (s Service) AddClaim(ctx context.Context, id mailstore.AccountID, name stri
 	if err != nil {
 		return "", err
 	}
+	if err := s.Lookup.RequireLevel2("an own domain"); err != nil {
+		return "", err
+	}
 	now := s.Settings.FindWaitStart()
 	return name, s.changeClaims(ctx, id, func(claims lookup.DomainClaims) error {
 		if _, ok := claims[name]; !ok {

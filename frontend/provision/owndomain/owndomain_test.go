@@ -410,6 +410,16 @@ func TestPlanAndNonPayment(t *testing.T) {
 	s.expectCheck(s.Anna, Elsewhere)
 }
 
+// No plan can have own domains yet, so a refusal that blames the plan would mislead.
+func TestClaimWaitsForTheUpgrade(t *testing.T) {
+	store := storetest.NewWith(t, storetest.Options{Level: 1})
+	service := Service{Rules: provision.New(provisiontest.NewConfig(store))}
+	_, err := service.AddClaim(t.Context(), store.AddAccount("anna@example.org", "secret"), firm)
+	if err == nil || !strings.Contains(err.Error(), "0.2.0") {
+		t.Fatalf("error %v", err)
+	}
+}
+
 func TestPlanWaitsForTheUpgrade(t *testing.T) {
 	rules := provision.New(provisiontest.NewConfig(storetest.NewWith(t, storetest.Options{Level: 1})))
 	_, err := rules.Plans.SetPlan(t.Context(), "plus", func(p *lookup.Plan) { p.Domains = 1 })

@@ -2,6 +2,7 @@ package userpage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"mime/quotedprintable"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
@@ -171,5 +173,37 @@ func TestMailAboutAppPasswordWaitsForFirstMail(t *testing.T) {
 				t.Errorf("an account with mail gets the notice at once, but has %q", inbox)
 			}
 		})
+	}
+}
+
+func TestWaitingMailAboutAppPasswordSurvivesFailure(t *testing.T) {
+	s := newSite(t)
+	b := s.logIn(anna)
+	b.post("apps/add", "name", "phone", "scope", "imap", "password", password)
+	a := s.open(anna)
+	s.Solo(a.Group()).Before(func(cluster.Proposal) error { return errors.New("seeded") })
+	s.access.ReleaseNotice(a.ID())
+	s.Solo(a.Group()).Before(nil)
+	b.post("apps/add", "name", "tablet", "scope", "imap", "password", password) // ends the wait for the next check
+	s.deliver(anna, "Junk", "first")
+	if inbox := s.readInbox(); len(inbox) != 1 || !strings.Contains(inbox[0], `"phone"`) {
+		t.Errorf("want one mail about the app password, got %q", inbox)
+	}
+}
+
+func TestFailedAttemptsDoNotUseUpMailsAboutGrants(t *testing.T) {
+	s := newSite(t)
+	s.logIn(anna).post("apps/add", "name", "phone", "scope", "imap", "password", password)
+	a := s.open(anna)
+	// A new service does not wait for its next check.
+	release := func() { access.New(s.rules, nil, s.Now).ReleaseNotice(a.ID()) }
+	s.Solo(a.Group()).Before(func(cluster.Proposal) error { return errors.New("seeded") })
+	for range 25 {
+		release()
+	}
+	s.Solo(a.Group()).Before(nil)
+	release()
+	if inbox := s.readInbox(); len(inbox) != 1 || !strings.Contains(inbox[0], `"phone"`) {
+		t.Errorf("want one mail about the app password, got %q", inbox)
 	}
 }
