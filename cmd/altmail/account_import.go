@@ -19,7 +19,6 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
@@ -65,18 +64,19 @@ func (c *accountImportCmd) checkUsage() error {
 }
 
 func (c *accountImportCmd) Run(e *env, a adminClient) error {
-	if _, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
+	target, err := findTarget(e, a, c.Address)
+	if err != nil {
 		return err
 	}
 	if c.Abandon {
-		sink := &importsink.Account{Admin: a, Address: c.Address}
+		sink := &importsink.Account{Admin: a, Address: target.address, ID: target.id}
 		if _, err := sink.ImportUIDLs(e.ctx, "finish", nil, false); err != nil {
 			return err
 		}
 		return c.printReport(e.stdout, &migrate.Report{})
 	}
 	if c.Sieve != "" && cmp.Or(c.IMAP, c.Maildir, c.Mbox, c.MH, c.Cyrus) == "" {
-		return c.importOnlyScripts(e, a)
+		return c.importOnlyScripts(e, a, target)
 	}
 
 	login, err := c.readLogin(e)
@@ -97,7 +97,7 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 		return err
 	}
 
-	report, err := c.importAccount(e, a, src, listed)
+	report, err := c.importAccount(e, a, target, src, listed)
 	closeErr := src.Close()
 	if err != nil {
 		report.Findings = append(report.Findings, migrate.Finding{
@@ -113,7 +113,7 @@ func (c *accountImportCmd) Run(e *env, a adminClient) error {
 
 // importAccount imports the mail and then the scripts. It returns a report even with an error.
 func (c *accountImportCmd) importAccount(
-	e *env, a adminClient, src migrate.Source, listed []migrate.ListedUIDL,
+	e *env, a adminClient, target targetAccount, src migrate.Source, listed []migrate.ListedUIDL,
 ) (*migrate.Report, error) {
 	bar := newProgress(e, "imported")
 	o := migrate.Options{
@@ -132,13 +132,19 @@ func (c *accountImportCmd) importAccount(
 		bar.verb = "compared"
 		o.Found = nil
 	}
-	sink := &importsink.Account{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}
+	sink := &importsink.Account{
+		Admin:      a,
+		Address:    target.address,
+		ID:         target.id,
+		Source:     src.ID(),
+		AcceptRisk: c.AcceptRisk,
+	}
 	report, err := migrate.Run(e.ctx, src, sink, o)
 	bar.bar.end()
 	if err != nil {
 		return report, err
 	}
-	return report, c.importScripts(e, a, report)
+	return report, c.importScripts(e, a, target, report)
 }
 
 // explainImportResult returns the error, with its exit code, that an import ends with.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -10,7 +11,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -33,41 +33,38 @@ func (c *restoreTarget) storeMail(e *env, x *restore.Extract) error {
 		return exit.Errorf(exit.Usage,
 			"--back needs a file written with --mailbox and without --uid, and cannot be used with --into")
 	}
-	address, err := c.chooseAccount(e, x)
+	target, err := c.chooseAccount(e, x)
 	if err != nil {
 		return err
 	}
 	if c.Back {
-		return c.restoreDeletedMailbox(e, x, address)
+		return c.restoreDeletedMailbox(e, x, target)
 	}
-	result, err := c.restoreMessages(e, x, address)
+	result, err := c.restoreMessages(e, x, target)
 	if !isDoneOrPartly(err) {
 		return err
 	}
-	return c.printResult(e, result, errors.Join(err, c.restoreScripts(e, x, address)))
+	return c.printResult(e, result, errors.Join(err, c.restoreScripts(e, x, target)))
 }
 
-// chooseAccount returns the address of the account that gets the mail. Without --to, that must be
-// the account of the backup, because its address may have passed to somebody else.
-func (c *restoreTarget) chooseAccount(e *env, x *restore.Extract) (string, error) {
-	if c.To != "" {
-		return c.To, nil
-	}
+// chooseAccount returns the account that gets the mail. Without --to, that must be the account of
+// the backup, because its address may have passed to somebody else.
+func (c *restoreTarget) chooseAccount(e *env, x *restore.Extract) (targetAccount, error) {
 	a, err := c.dial()
 	if err != nil {
-		return "", err
+		return targetAccount{}, err
 	}
-	owner, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: x.Account})
+	owner, err := findTarget(e, a, cmp.Or(c.To, x.Account))
 	if err != nil {
-		return "", err
+		return targetAccount{}, err
 	}
-	if owner.Id != x.AccountID {
-		return "", exit.Errorf(exit.NotAllowed,
+	if c.To == "" && owner.id != x.AccountID {
+		return targetAccount{}, exit.Errorf(exit.NotAllowed,
 			"%s now belongs to the account %s, but this mail is that of the account %s; nothing was restored. "+
 				"Name the account that should get it with --to; altmail account list --json shows the ids",
-			x.Account, owner.Id, x.AccountID)
+			x.Account, owner.id, x.AccountID)
 	}
-	return x.Account, nil
+	return owner, nil
 }
 
 // restoreAccount restores mail of one account, into the cluster or into a file.

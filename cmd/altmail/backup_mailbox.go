@@ -82,7 +82,7 @@ func (l *lostBox) Read(_ context.Context, want []int, fn func(int, migrate.Conte
 }
 
 // restoreDeletedMailbox restores a deleted mailbox as it was. An interrupted run can be resumed.
-func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, address string) error {
+func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, target targetAccount) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
@@ -94,7 +94,8 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 	// Other mail in the account is no risk, because this mailbox is new.
 	to := &importsink.Account{
 		Admin:      a,
-		Address:    address,
+		Address:    target.address,
+		ID:         target.id,
 		Source:     from.ID(),
 		AcceptRisk: []string{"mix-mail"},
 		Back:       box.Name,
@@ -117,6 +118,6 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, addres
 	}
 	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n",
 		box.Name, x.Time.Format(time.DateTime), formatMessageCount(report.Stored))
-	return c.printResult(e, describeRestore(x, address, box.Name, report.Stored, report.Skipped),
+	return c.printResult(e, describeRestore(x, target.address, box.Name, report.Stored, report.Skipped),
 		explainLostMessages(report.Skipped))
 }

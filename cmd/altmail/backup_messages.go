@@ -67,7 +67,7 @@ func (c *backupRestoreCmd) unlockAccount(e *env, r *restore.Reader, acc *lookup.
 
 // restoreMessages restores messages of one account into the running cluster. They get new
 // UIDs in a separate folder.
-func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (object, error) {
+func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to targetAccount) (object, error) {
 	a, err := c.dial()
 	if err != nil {
 		return nil, err
@@ -80,7 +80,8 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 	}
 	restorer, err := migrate.BeginRestore(e.ctx, &importsink.Account{
 		Admin:      a,
-		Address:    to,
+		Address:    to.address,
+		ID:         to.id,
 		AcceptRisk: c.AcceptRisk,
 		Restore:    true,
 	})
@@ -107,7 +108,7 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (
 		fmt.Fprintf(e.stderr, "! %d keywords were left out, because a message or the account has too many\n",
 			restorer.DroppedKeywords)
 	}
-	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n",
-		formatMessageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to)
-	return describeRestore(x, to, into, restorer.Stored, lost), explainLostMessages(lost)
+	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into folders below %s of %s\n",
+		formatMessageCount(restorer.Stored), x.Time.Format(time.DateTime), into, to.address)
+	return describeRestore(x, to.address, into, restorer.Stored, lost), explainLostMessages(lost)
 }

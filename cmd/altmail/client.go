@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
@@ -34,6 +35,19 @@ func loadConfig(path string) (*config.Config, error) {
 		return nil, exit.With(exit.Config, err)
 	}
 	return c, nil
+}
+
+// targetAccount is the account of a command that makes many calls. Each call names both fields,
+// because the address can pass to another account meanwhile.
+type targetAccount struct{ address, id string }
+
+// findTarget returns the account that has an address now.
+func findTarget(e *env, a adminClient, address string) (targetAccount, error) {
+	owner, err := a.ShowAccount(e.ctx, &adminpb.ShowAccountRequest{Address: address})
+	if err != nil {
+		return targetAccount{}, err
+	}
+	return targetAccount{address: address, id: owner.Id}, nil
 }
 
 // adminClient calls the admin API of a node.

@@ -24,7 +24,7 @@ import (
 // repeated. Unless it follows, it replaces neither a script nor the choice of the active one.
 type scriptCopy struct {
 	admin   adminClient
-	address string
+	account targetAccount
 	suffix  string // for the name of a script that the account has with another text
 	follow  bool   // replace such a script instead
 	check   bool   // change nothing
@@ -53,11 +53,15 @@ func (c *scriptCopy) recordRefusal(kind migrate.Kind, name, what string, err err
 	return err
 }
 
+func (c *scriptCopy) newRequest(name string) *adminpb.ScriptRequest {
+	return &adminpb.ScriptRequest{Address: c.account.address, AccountId: c.account.id, Name: name}
+}
+
 func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	if len(all) == 0 {
 		return nil
 	}
-	list, err := c.admin.ListScripts(ctx, &adminpb.ScriptRequest{Address: c.address})
+	list, err := c.admin.ListScripts(ctx, c.newRequest(""))
 	if err != nil {
 		return err
 	}
@@ -91,8 +95,7 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 		c.recordFinding(migrate.Note, activeThere,
 			"it was active, but it is not activated here; see altmail sieve activate")
 	default:
-		request := &adminpb.ScriptRequest{Address: c.address, Name: activeThere}
-		if _, err := c.admin.ActivateScript(ctx, request); err != nil {
+		if _, err := c.admin.ActivateScript(ctx, c.newRequest(activeThere)); err != nil {
 			return c.recordRefusal(migrate.Different, activeThere, "it cannot be activated", err)
 		}
 		c.recordFinding(migrate.Note, activeThere, "it is now active")
@@ -105,7 +108,7 @@ func (c *scriptCopy) hasScript(ctx context.Context, name string, text []byte) (b
 	if !c.here[name] {
 		return false, nil
 	}
-	r, err := c.admin.GetScript(ctx, &adminpb.ScriptRequest{Address: c.address, Name: name})
+	r, err := c.admin.GetScript(ctx, c.newRequest(name))
 	if err != nil {
 		return false, err
 	}
@@ -140,7 +143,8 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 		}
 	}
 	r, err := c.admin.PutScript(ctx, &adminpb.PutScriptRequest{
-		Address:     c.address,
+		Address:     c.account.address,
+		AccountId:   c.account.id,
 		Name:        name,
 		Text:        s.Text,
 		KeepInvalid: true,
@@ -186,8 +190,8 @@ func (c *accountImportCmd) listScriptDirs() (dirs []string) {
 }
 
 // importScripts imports the source's scripts and adds the findings to the report.
-func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.Report) (err error) {
-	to := &scriptCopy{admin: a, address: c.Address, suffix: " (imported)", follow: c.Follow, check: c.Check}
+func (c *accountImportCmd) importScripts(e *env, a adminClient, target targetAccount, report *migrate.Report) (err error) {
+	to := &scriptCopy{admin: a, account: target, suffix: " (imported)", follow: c.Follow, check: c.Check}
 	var all []mailstore.Script
 	for _, dir := range c.listScriptDirs() {
 		all, to.findings, err = maildir.ReadScripts(dir)
@@ -216,9 +220,9 @@ func (c *accountImportCmd) importScripts(e *env, a adminClient, report *migrate.
 }
 
 // importOnlyScripts is an import without mail.
-func (c *accountImportCmd) importOnlyScripts(e *env, a adminClient) error {
+func (c *accountImportCmd) importOnlyScripts(e *env, a adminClient, target targetAccount) error {
 	report := &migrate.Report{}
-	err := errors.Join(c.importScripts(e, a, report), c.writeManifest(report))
+	err := errors.Join(c.importScripts(e, a, target, report), c.writeManifest(report))
 	if c.JSON {
 		err = errors.Join(err, json.NewEncoder(e.stdout).Encode(report))
 	} else if c.Check {
@@ -237,12 +241,12 @@ func (c *accountImportCmd) importOnlyScripts(e *env, a adminClient) error {
 
 // restoreScripts restores the scripts of a whole account. They stay inactive, because a script that
 // was removed since the backup may be a thief's, and would divert new mail.
-func (c *restoreTarget) restoreScripts(e *env, x *restore.Extract, address string) error {
+func (c *restoreTarget) restoreScripts(e *env, x *restore.Extract, target targetAccount) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
 	}
-	to := &scriptCopy{admin: a, address: address, suffix: " (restored)", inactive: true}
+	to := &scriptCopy{admin: a, account: target, suffix: " (restored)", inactive: true}
 	err = to.run(e.ctx, x.Scripts)
 	for _, f := range to.findings {
 		fmt.Fprintln(e.stderr, f)

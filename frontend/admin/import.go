@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -211,7 +212,7 @@ func (s *Server) ImportMessages(
 	if target.Restore {
 		open = s.openForRestore
 	}
-	a, err := open(ctx, target.Address)
+	a, err := open(provision.ExpectAccount(ctx, target.AccountId), target.Address)
 	if err != nil {
 		return nil, err
 	}

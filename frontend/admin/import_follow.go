@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -294,7 +295,7 @@ func (s *Server) ImportUIDLs(
 	} else if _, ok := former[0]; ok {
 		return nil, malformedError("a UIDL has no UID")
 	}
-	a, err := s.c.Provision.Directory.Open(ctx, q.Address)
+	a, err := s.c.Provision.Directory.Open(provision.ExpectAccount(ctx, q.AccountId), q.Address)
 	if err != nil {
 		return nil, err
 	}

@@ -142,3 +142,29 @@ func TestRefusedRestoreIsAuditedAsRestore(t *testing.T) {
 		t.Errorf("the audit log has %s", text)
 	}
 }
+
+// Each call of an import checks that the address still belongs to the account that it began with.
+func TestImportCallsCheckAccountID(t *testing.T) {
+	s, ctx := storetest.New(t), t.Context()
+	anna := s.AddAccount("anna@example.se", "password one")
+	s.AddAccount("bo@example.se", "password two")
+	sink := &importsink.Account{Admin: socket(t, s), Address: "bo@example.se", ID: anna.String(), Source: "old"}
+	inbox := migrate.Mailbox{Name: lookup.Inbox}
+	errs := map[string]error{"Begin": sink.Begin(ctx)}
+	_, errs["Mailboxes"] = sink.Mailboxes(ctx)
+	_, errs["Open"] = sink.Open(ctx, inbox, 0)
+	_, _, errs["List"] = sink.List(ctx, inbox.Name)
+	_, errs["Hash"] = sink.Hash(ctx, inbox.Name, []uint32{1}, false)
+	_, errs["Append"] = sink.Append(ctx, inbox.Name, false, []*migrate.Message{{UID: 1, Raw: []byte("Subject: a\r\n\r\n")}})
+	_, errs["Update"] = sink.Update(ctx, inbox.Name, 1, migrate.Update{UIDNext: 9})
+	errs["Finish"] = sink.Finish(ctx, inbox)
+	_, errs["ImportUIDLs"] = sink.ImportUIDLs(ctx, "begin", nil, false)
+	errs["Subscribe"] = sink.Subscribe(ctx, nil)
+	script := &adminpb.PutScriptRequest{Address: sink.Address, AccountId: sink.ID, Name: "s", Text: []byte("keep;")}
+	_, errs["PutScript"] = sink.Admin.PutScript(ctx, script)
+	for call, err := range errs {
+		if err == nil || !strings.Contains(err.Error(), "now belongs to") || sink.Transient(err) {
+			t.Errorf("%s: %v", call, err)
+		}
+	}
+}

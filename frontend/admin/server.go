@@ -112,7 +112,7 @@ const maxRequest = 1 << 20
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
 	interceptors := connect.WithInterceptors(
-		s.explainOutages(), s.logCalls(), auditor{s.c.Audit}, s.refuseClosedAccounts(), errorMapper{})
+		s.explainOutages(), s.logCalls(), auditor{s.c.Audit}, expectAccount(), s.refuseClosedAccounts(), errorMapper{})
 	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), interceptors))
 	s.addMonitorRoutes(mux)
 	return mux
@@ -193,6 +193,19 @@ func (s *Server) explainOutages() connect.UnaryInterceptorFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			resp, err := next(ctx, req)
 			return resp, s.explainOutage(ctx, req.Spec().Procedure, err)
+		}
+	}
+}
+
+// expectAccount makes a call fail if its address does not belong to the account in its field
+// account_id. The handler of a stream passes that field on itself.
+func expectAccount() connect.UnaryInterceptorFunc {
+	return func(next connect.UnaryFunc) connect.UnaryFunc {
+		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+			if msg, ok := req.Any().(interface{ GetAccountId() string }); ok {
+				ctx = provision.ExpectAccount(ctx, msg.GetAccountId())
+			}
+			return next(ctx, req)
 		}
 	}
 }

@@ -42,6 +42,15 @@ func (s *Directory) CheckMajority(ctx context.Context) error {
 	return s.Lookup.SyncDirectory(ctx)
 }
 
+type expectedAccountKey struct{}
+
+// ExpectAccount returns the context for a call that is meant for the account with an id, as
+// mailstore.AccountID prints it. In that call, Resolve returns mailstore.ErrNotPermitted for an
+// address of another account. An empty id expects nothing.
+func ExpectAccount(ctx context.Context, id string) context.Context {
+	return context.WithValue(ctx, expectedAccountKey{}, id)
+}
+
 // Resolve returns the account of an address linearizably, regardless of status. Every call that
 // names an account by an address goes through it. For a token it knows no private alias; see ForToken.
 func (s *Directory) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
@@ -56,7 +65,16 @@ func (s *Directory) Resolve(ctx context.Context, address string) (lookup.Account
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return lookup.AccountInfo{}, mailstore.NewError(err, "no account has the address %s", address)
 	}
-	return i, err
+	if err != nil {
+		return lookup.AccountInfo{}, err
+	}
+	if expected, _ := ctx.Value(expectedAccountKey{}).(string); expected != "" && expected != i.ID.String() {
+		return lookup.AccountInfo{}, mailstore.NewError(mailstore.ErrNotPermitted,
+			"%s now belongs to the account %v, but the command began with the account %s; "+
+				"name that account by another address; altmail account list --json shows the ids",
+			address, i.ID, expected)
+	}
+	return i, nil
 }
 
 // Open resolves an address to its account, with all acknowledged changes applied.

@@ -8700,7 +8700,10 @@ type BeginImportRequest struct {
 	AcceptRisk []string `protobuf:"bytes,3,rep,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
 	// restore marks the calls that store mail from a backup as new messages. They need no source, use
 	// no UIDs of one, and leave the progress of an import alone. They are audited as backup restore.
-	Restore       bool `protobuf:"varint,4,opt,name=restore,proto3" json:"restore,omitempty"`
+	Restore bool `protobuf:"varint,4,opt,name=restore,proto3" json:"restore,omitempty"`
+	// account_id, if set, makes the call fail unless the address belongs to the account with this id.
+	// An address can pass to another account between two calls. Version 0.1.0 ignores the field.
+	AccountId     string `protobuf:"bytes,5,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8761,6 +8764,13 @@ func (x *BeginImportRequest) GetRestore() bool {
 		return x.Restore
 	}
 	return false
+}
+
+func (x *BeginImportRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type BeginImportResponse struct {
@@ -9067,6 +9077,7 @@ type OpenImportRequest struct {
 	// restore is as in BeginImportRequest. The mailbox is subscribed, and must hold no messages.
 	Restore       bool     `protobuf:"varint,7,opt,name=restore,proto3" json:"restore,omitempty"`
 	AcceptRisk    []string `protobuf:"bytes,8,rep,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"` // duplicate-messages: restore although it holds some
+	AccountId     string   `protobuf:"bytes,9,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"`    // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9155,6 +9166,13 @@ func (x *OpenImportRequest) GetAcceptRisk() []string {
 		return x.AcceptRisk
 	}
 	return nil
+}
+
+func (x *OpenImportRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type ImportPlace struct {
@@ -9380,6 +9398,7 @@ func (x *ImportMessagesResponse) GetDroppedKeywords() uint32 {
 type ListImportMailboxesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	AccountId     string                 `protobuf:"bytes,2,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9417,6 +9436,13 @@ func (*ListImportMailboxesRequest) Descriptor() ([]byte, []int) {
 func (x *ListImportMailboxesRequest) GetAddress() string {
 	if x != nil {
 		return x.Address
+	}
+	return ""
+}
+
+func (x *ListImportMailboxesRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
 	}
 	return ""
 }
@@ -9471,7 +9497,8 @@ type ListImportMessagesRequest struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	Source        string                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
-	First         uint32                 `protobuf:"varint,4,opt,name=first,proto3" json:"first,omitempty"` // lowest UID
+	First         uint32                 `protobuf:"varint,4,opt,name=first,proto3" json:"first,omitempty"`                         // lowest UID
+	AccountId     string                 `protobuf:"bytes,5,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9532,6 +9559,13 @@ func (x *ListImportMessagesRequest) GetFirst() uint32 {
 		return x.First
 	}
 	return 0
+}
+
+func (x *ListImportMessagesRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type ListImportMessagesResponse struct {
@@ -9683,7 +9717,8 @@ type HashImportMessagesRequest struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	Uids          []uint32               `protobuf:"varint,3,rep,packed,name=uids,proto3" json:"uids,omitempty"`
-	Relaxed       bool                   `protobuf:"varint,4,opt,name=relaxed,proto3" json:"relaxed,omitempty"` // hash as message.HashRelaxed does
+	Relaxed       bool                   `protobuf:"varint,4,opt,name=relaxed,proto3" json:"relaxed,omitempty"`                     // hash as message.HashRelaxed does
+	AccountId     string                 `protobuf:"bytes,5,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9746,6 +9781,13 @@ func (x *HashImportMessagesRequest) GetRelaxed() bool {
 	return false
 }
 
+func (x *HashImportMessagesRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
+}
+
 type HashImportMessagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One for each of the first UIDs; ask again for the rest. Empty for a message
@@ -9800,9 +9842,10 @@ type UpdateImportRequest struct {
 	Source        string                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	UidValidity   uint32                 `protobuf:"varint,4,opt,name=uid_validity,json=uidValidity,proto3" json:"uid_validity,omitempty"` // of the mailbox here
 	SetFlags      []*ImportedMessage     `protobuf:"bytes,5,rep,name=set_flags,json=setFlags,proto3" json:"set_flags,omitempty"`
-	UidNext       uint32                 `protobuf:"varint,6,opt,name=uid_next,json=uidNext,proto3" json:"uid_next,omitempty"` // raise UIDNEXT to this value
-	Renumber      []uint32               `protobuf:"varint,7,rep,packed,name=renumber,proto3" json:"renumber,omitempty"`       // give these messages new UIDs
-	Remove        []uint32               `protobuf:"varint,8,rep,packed,name=remove,proto3" json:"remove,omitempty"`           // ignored for messages that are not from the source
+	UidNext       uint32                 `protobuf:"varint,6,opt,name=uid_next,json=uidNext,proto3" json:"uid_next,omitempty"`      // raise UIDNEXT to this value
+	Renumber      []uint32               `protobuf:"varint,7,rep,packed,name=renumber,proto3" json:"renumber,omitempty"`            // give these messages new UIDs
+	Remove        []uint32               `protobuf:"varint,8,rep,packed,name=remove,proto3" json:"remove,omitempty"`                // ignored for messages that are not from the source
+	AccountId     string                 `protobuf:"bytes,9,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9893,6 +9936,13 @@ func (x *UpdateImportRequest) GetRemove() []uint32 {
 	return nil
 }
 
+func (x *UpdateImportRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
+}
+
 type UpdateImportResponse struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	DroppedKeywords uint32                 `protobuf:"varint,1,opt,name=dropped_keywords,json=droppedKeywords,proto3" json:"dropped_keywords,omitempty"`
@@ -9942,7 +9992,8 @@ type FinishImportRequest struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	UidNext       uint32                 `protobuf:"varint,3,opt,name=uid_next,json=uidNext,proto3" json:"uid_next,omitempty"`
-	Back          string                 `protobuf:"bytes,4,opt,name=back,proto3" json:"back,omitempty"` // as in OpenImportRequest
+	Back          string                 `protobuf:"bytes,4,opt,name=back,proto3" json:"back,omitempty"`                            // as in OpenImportRequest
+	AccountId     string                 `protobuf:"bytes,5,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10005,6 +10056,13 @@ func (x *FinishImportRequest) GetBack() string {
 	return ""
 }
 
+func (x *FinishImportRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
+}
+
 // ImportUIDLsRequest carries the UIDLs that messages in INBOX had on another server. Only
 // the last of a stream has more than messages.
 type ImportUIDLsRequest struct {
@@ -10014,7 +10072,8 @@ type ImportUIDLsRequest struct {
 	Source   string                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	// begin: refuse POP3 logins; finish: store the UIDLs and allow logins; check: compare them.
 	Step          string `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
-	Listed        bool   `protobuf:"varint,5,opt,name=listed,proto3" json:"listed,omitempty"` // a POP3 server has listed them; otherwise they are derived from the source
+	Listed        bool   `protobuf:"varint,5,opt,name=listed,proto3" json:"listed,omitempty"`                       // a POP3 server has listed them; otherwise they are derived from the source
+	AccountId     string `protobuf:"bytes,6,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10084,6 +10143,13 @@ func (x *ImportUIDLsRequest) GetListed() bool {
 	return false
 }
 
+func (x *ImportUIDLsRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
+}
+
 type ImportUIDLsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Different     []uint32               `protobuf:"varint,1,rep,packed,name=different,proto3" json:"different,omitempty"` // the UIDs of messages that have another UIDL
@@ -10132,6 +10198,7 @@ type ImportSubscriptionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Names         []string               `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	AccountId     string                 `protobuf:"bytes,3,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10178,6 +10245,13 @@ func (x *ImportSubscriptionsRequest) GetNames() []string {
 		return x.Names
 	}
 	return nil
+}
+
+func (x *ImportSubscriptionsRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type ImportSubscriptionsResponse struct {
@@ -10776,8 +10850,9 @@ func (*ExportAccountResponse_Described) isExportAccountResponse_Part() {}
 type ScriptRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`        // GetScript: empty for the active one. ActivateScript: empty for none
-	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // GetScript: 0 for the current one
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                            // GetScript: empty for the active one. ActivateScript: empty for none
+	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`                     // GetScript: 0 for the current one
+	AccountId     string                 `protobuf:"bytes,4,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10831,6 +10906,13 @@ func (x *ScriptRequest) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *ScriptRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type Script struct {
@@ -11072,6 +11154,7 @@ type PutScriptRequest struct {
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Text          []byte                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	KeepInvalid   bool                   `protobuf:"varint,4,opt,name=keep_invalid,json=keepInvalid,proto3" json:"keep_invalid,omitempty"` // store a script that does not compile, unless it would be active
+	AccountId     string                 `protobuf:"bytes,5,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"`        // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11132,6 +11215,13 @@ func (x *PutScriptRequest) GetKeepInvalid() bool {
 		return x.KeepInvalid
 	}
 	return false
+}
+
+func (x *PutScriptRequest) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type AddAddressRequest struct {
@@ -15986,8 +16076,9 @@ type ImportMessagesRequest_Target struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	KeepUids      bool                   `protobuf:"varint,3,opt,name=keep_uids,json=keepUids,proto3" json:"keep_uids,omitempty"`
-	Source        string                 `protobuf:"bytes,160,opt,name=source,proto3" json:"source,omitempty"`  // as in BeginImportRequest
-	Restore       bool                   `protobuf:"varint,5,opt,name=restore,proto3" json:"restore,omitempty"` // as in BeginImportRequest
+	Source        string                 `protobuf:"bytes,160,opt,name=source,proto3" json:"source,omitempty"`                      // as in BeginImportRequest
+	Restore       bool                   `protobuf:"varint,5,opt,name=restore,proto3" json:"restore,omitempty"`                     // as in BeginImportRequest
+	AccountId     string                 `protobuf:"bytes,6,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"` // as in BeginImportRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -16055,6 +16146,13 @@ func (x *ImportMessagesRequest_Target) GetRestore() bool {
 		return x.Restore
 	}
 	return false
+}
+
+func (x *ImportMessagesRequest_Target) GetAccountId() string {
+	if x != nil {
+		return x.AccountId
+	}
+	return ""
 }
 
 type ImportMessagesRequest_Message struct {
@@ -18482,13 +18580,15 @@ const file_admin_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\fR\x06secret\"3\n" +
 	"\x15UnlockAccountResponse\x12\x1a\n" +
-	"\bmessages\x18\x01 \x01(\x04R\bmessages\"\x81\x01\n" +
+	"\bmessages\x18\x01 \x01(\x04R\bmessages\"\xa0\x01\n" +
 	"\x12BeginImportRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +
 	"\vaccept_risk\x18\x03 \x03(\tR\n" +
 	"acceptRisk\x12\x18\n" +
-	"\arestore\x18\x04 \x01(\bR\arestore\"\x15\n" +
+	"\arestore\x18\x04 \x01(\bR\arestore\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x05 \x01(\tR\taccountId\"\x15\n" +
 	"\x13BeginImportResponse\"\x8f\x01\n" +
 	"\x15StartImportJobRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
@@ -18511,7 +18611,7 @@ const file_admin_proto_rawDesc = "" +
 	"\fcopied_bytes\x18\n" +
 	" \x01(\x04R\vcopiedBytes\x12\x14\n" +
 	"\x05known\x18\v \x01(\rR\x05known\x12\x19\n" +
-	"\bleft_out\x18\f \x01(\rR\aleftOut\"\xf3\x01\n" +
+	"\bleft_out\x18\f \x01(\rR\aleftOut\"\x92\x02\n" +
 	"\x11OpenImportRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12!\n" +
@@ -18522,22 +18622,26 @@ const file_admin_proto_rawDesc = "" +
 	"\x04back\x18\x06 \x01(\tR\x04back\x12\x18\n" +
 	"\arestore\x18\a \x01(\bR\arestore\x12\x1f\n" +
 	"\vaccept_risk\x18\b \x03(\tR\n" +
-	"acceptRisk\"t\n" +
+	"acceptRisk\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\t \x01(\tR\taccountId\"t\n" +
 	"\vImportPlace\x12!\n" +
 	"\fuid_validity\x18\x01 \x01(\rR\vuidValidity\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\x12\x12\n" +
 	"\x04kept\x18\x03 \x01(\bR\x04kept\x12\x1a\n" +
-	"\buid_next\x18\xa0\x01 \x01(\rR\auidNext\"\x84\x04\n" +
+	"\buid_next\x18\xa0\x01 \x01(\rR\auidNext\"\xa3\x04\n" +
 	"\x15ImportMessagesRequest\x12H\n" +
 	"\x06target\x18\x01 \x01(\v2..altmail.admin.v1.ImportMessagesRequest.TargetH\x00R\x06target\x12K\n" +
 	"\amessage\x18\x02 \x01(\v2/.altmail.admin.v1.ImportMessagesRequest.MessageH\x00R\amessage\x12\x18\n" +
-	"\x06octets\x18\x03 \x01(\fH\x00R\x06octets\x1a\x8c\x01\n" +
+	"\x06octets\x18\x03 \x01(\fH\x00R\x06octets\x1a\xab\x01\n" +
 	"\x06Target\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x1b\n" +
 	"\tkeep_uids\x18\x03 \x01(\bR\bkeepUids\x12\x17\n" +
 	"\x06source\x18\xa0\x01 \x01(\tR\x06source\x12\x18\n" +
-	"\arestore\x18\x05 \x01(\bR\arestore\x1a\xa2\x01\n" +
+	"\arestore\x18\x05 \x01(\bR\arestore\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x06 \x01(\tR\taccountId\x1a\xa2\x01\n" +
 	"\aMessage\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
 	"\x05flags\x18\x02 \x01(\rR\x05flags\x12\x1a\n" +
@@ -18549,16 +18653,20 @@ const file_admin_proto_rawDesc = "" +
 	"\x04part\"[\n" +
 	"\x16ImportMessagesResponse\x12\x16\n" +
 	"\x06stored\x18\x01 \x01(\rR\x06stored\x12)\n" +
-	"\x10dropped_keywords\x18\x02 \x01(\rR\x0fdroppedKeywords\"6\n" +
+	"\x10dropped_keywords\x18\x02 \x01(\rR\x0fdroppedKeywords\"U\n" +
 	"\x1aListImportMailboxesRequest\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"3\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x02 \x01(\tR\taccountId\"3\n" +
 	"\x1bListImportMailboxesResponse\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"}\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\x9c\x01\n" +
 	"\x19ListImportMessagesRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12\x14\n" +
-	"\x05first\x18\x04 \x01(\rR\x05first\"\x92\x01\n" +
+	"\x05first\x18\x04 \x01(\rR\x05first\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x05 \x01(\tR\taccountId\"\x92\x01\n" +
 	"\x1aListImportMessagesResponse\x12=\n" +
 	"\bmessages\x18\x01 \x03(\v2!.altmail.admin.v1.ImportedMessageR\bmessages\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\rR\x04next\x12!\n" +
@@ -18569,14 +18677,16 @@ const file_admin_proto_rawDesc = "" +
 	"\bkeywords\x18\x03 \x03(\tR\bkeywords\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\rR\x04size\x12\x16\n" +
 	"\x06origin\x18\x05 \x01(\x04R\x06origin\x12\x12\n" +
-	"\x04uidl\x18\x06 \x01(\fR\x04uidl\"}\n" +
+	"\x04uidl\x18\x06 \x01(\fR\x04uidl\"\x9c\x01\n" +
 	"\x19HashImportMessagesRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x12\n" +
 	"\x04uids\x18\x03 \x03(\rR\x04uids\x12\x18\n" +
-	"\arelaxed\x18\x04 \x01(\bR\arelaxed\"4\n" +
+	"\arelaxed\x18\x04 \x01(\bR\arelaxed\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x05 \x01(\tR\taccountId\"4\n" +
 	"\x1aHashImportMessagesResponse\x12\x16\n" +
-	"\x06sha256\x18\x01 \x03(\fR\x06sha256\"\x93\x02\n" +
+	"\x06sha256\x18\x01 \x03(\fR\x06sha256\"\xb2\x02\n" +
 	"\x13UpdateImportRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x16\n" +
@@ -18585,25 +18695,33 @@ const file_admin_proto_rawDesc = "" +
 	"\tset_flags\x18\x05 \x03(\v2!.altmail.admin.v1.ImportedMessageR\bsetFlags\x12\x19\n" +
 	"\buid_next\x18\x06 \x01(\rR\auidNext\x12\x1a\n" +
 	"\brenumber\x18\a \x03(\rR\brenumber\x12\x16\n" +
-	"\x06remove\x18\b \x03(\rR\x06remove\"A\n" +
+	"\x06remove\x18\b \x03(\rR\x06remove\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\t \x01(\tR\taccountId\"A\n" +
 	"\x14UpdateImportResponse\x12)\n" +
-	"\x10dropped_keywords\x18\x01 \x01(\rR\x0fdroppedKeywords\"x\n" +
+	"\x10dropped_keywords\x18\x01 \x01(\rR\x0fdroppedKeywords\"\x97\x01\n" +
 	"\x13FinishImportRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x19\n" +
 	"\buid_next\x18\x03 \x01(\rR\auidNext\x12\x12\n" +
-	"\x04back\x18\x04 \x01(\tR\x04back\"\xb1\x01\n" +
+	"\x04back\x18\x04 \x01(\tR\x04back\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x05 \x01(\tR\taccountId\"\xd0\x01\n" +
 	"\x12ImportUIDLsRequest\x12=\n" +
 	"\bmessages\x18\x01 \x03(\v2!.altmail.admin.v1.ImportedMessageR\bmessages\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12\x12\n" +
 	"\x04step\x18\x04 \x01(\tR\x04step\x12\x16\n" +
-	"\x06listed\x18\x05 \x01(\bR\x06listed\"3\n" +
+	"\x06listed\x18\x05 \x01(\bR\x06listed\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x06 \x01(\tR\taccountId\"3\n" +
 	"\x13ImportUIDLsResponse\x12\x1c\n" +
-	"\tdifferent\x18\x01 \x03(\rR\tdifferent\"L\n" +
+	"\tdifferent\x18\x01 \x03(\rR\tdifferent\"k\n" +
 	"\x1aImportSubscriptionsRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
-	"\x05names\x18\x02 \x03(\tR\x05names\"7\n" +
+	"\x05names\x18\x02 \x03(\tR\x05names\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x03 \x01(\tR\taccountId\"7\n" +
 	"\x1bImportSubscriptionsResponse\x12\x18\n" +
 	"\arefused\x18\x01 \x03(\tR\arefused\".\n" +
 	"\x12ListDeletedRequest\x12\x18\n" +
@@ -18664,11 +18782,13 @@ const file_admin_proto_rawDesc = "" +
 	"\x04uidl\x18\a \x01(\tR\x04uidl\x1a%\n" +
 	"\rSubscriptions\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05namesB\x06\n" +
-	"\x04part\"W\n" +
+	"\x04part\"v\n" +
 	"\rScriptRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"H\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x04 \x01(\tR\taccountId\"H\n" +
 	"\x06Script\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06active\x18\x02 \x01(\bR\x06active\x12\x12\n" +
@@ -18697,12 +18817,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x14\n" +
 	"\x05flags\x18\x03 \x03(\tR\x05flags\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"w\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x96\x01\n" +
 	"\x10PutScriptRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\fR\x04text\x12!\n" +
-	"\fkeep_invalid\x18\x04 \x01(\bR\vkeepInvalid\"G\n" +
+	"\fkeep_invalid\x18\x04 \x01(\bR\vkeepInvalid\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x05 \x01(\tR\taccountId\"G\n" +
 	"\x11AddAddressRequest\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"+\n" +

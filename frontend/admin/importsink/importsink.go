@@ -19,8 +19,10 @@ import (
 
 // Account is the migrate.Sink of an account behind the admin API. It receives mail from one source.
 type Account struct {
-	Admin      adminpbconnect.AdminClient
-	Address    string
+	Admin   adminpbconnect.AdminClient
+	Address string
+	// ID, if set, is the account's id. Calls then fail if Address has passed to another account.
+	ID         string
 	Source     string // Source.ID
 	AcceptRisk []string
 	// Back is the final name of a deleted mailbox that is restored from a backup.
@@ -49,7 +51,10 @@ func call[Q, R any](ctx context.Context, f func(context.Context, *Q) (*R, error)
 
 // Mailboxes implements Sink.
 func (s *Account) Mailboxes(ctx context.Context) ([]string, error) {
-	r, err := call(ctx, s.Admin.ListImportMailboxes, &adminpb.ListImportMailboxesRequest{Address: s.Address})
+	r, err := call(ctx, s.Admin.ListImportMailboxes, &adminpb.ListImportMailboxesRequest{
+		Address:   s.Address,
+		AccountId: s.ID,
+	})
 	return r.GetNames(), err
 }
 
@@ -57,10 +62,11 @@ func (s *Account) Mailboxes(ctx context.Context) ([]string, error) {
 func (s *Account) List(ctx context.Context, mailbox string) (out []migrate.Stored, validity uint32, err error) {
 	for first := uint32(1); first != 0; {
 		r, err := call(ctx, s.Admin.ListImportMessages, &adminpb.ListImportMessagesRequest{
-			Address: s.Address,
-			Mailbox: mailbox,
-			Source:  s.Source,
-			First:   first,
+			Address:   s.Address,
+			AccountId: s.ID,
+			Mailbox:   mailbox,
+			Source:    s.Source,
+			First:     first,
 		})
 		if err != nil {
 			return nil, 0, err
@@ -87,10 +93,11 @@ func (s *Account) Hash(ctx context.Context, mailbox string, uids []uint32, relax
 	for len(out) < len(uids) {
 		page := uids[len(out):min(len(out)+callMessages, len(uids))]
 		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{
-			Address: s.Address,
-			Mailbox: mailbox,
-			Uids:    page,
-			Relaxed: relaxed,
+			Address:   s.Address,
+			AccountId: s.ID,
+			Mailbox:   mailbox,
+			Uids:      page,
+			Relaxed:   relaxed,
 		})
 		if err != nil {
 			return nil, err
@@ -108,6 +115,7 @@ func (s *Account) Hash(ctx context.Context, mailbox string, uids []uint32, relax
 func (s *Account) Begin(ctx context.Context) error {
 	_, err := call(ctx, s.Admin.BeginImport, &adminpb.BeginImportRequest{
 		Address:    s.Address,
+		AccountId:  s.ID,
 		Source:     s.Source,
 		AcceptRisk: s.AcceptRisk,
 		Restore:    s.Restore,
@@ -119,6 +127,7 @@ func (s *Account) Begin(ctx context.Context) error {
 func (s *Account) Open(ctx context.Context, m migrate.Mailbox, modSeq uint64) (migrate.Place, error) {
 	p, err := call(ctx, s.Admin.OpenImport, &adminpb.OpenImportRequest{
 		Address:     s.Address,
+		AccountId:   s.ID,
 		Mailbox:     m.Name,
 		UidValidity: m.UIDValidity,
 		ModSeq:      modSeq,
@@ -166,11 +175,12 @@ func (s *Account) sendMessages(
 	send func(*adminpb.ImportMessagesRequest) error, mailbox string, kept bool, msgs []*migrate.Message,
 ) error {
 	target := &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{
-		Address:  s.Address,
-		Mailbox:  mailbox,
-		KeepUids: kept,
-		Source:   s.Source,
-		Restore:  s.Restore,
+		Address:   s.Address,
+		AccountId: s.ID,
+		Mailbox:   mailbox,
+		KeepUids:  kept,
+		Source:    s.Source,
+		Restore:   s.Restore,
 	}}
 	if err := send(&adminpb.ImportMessagesRequest{Part: target}); err != nil {
 		return err
@@ -237,6 +247,7 @@ func (s *Account) Update(ctx context.Context, mailbox string, validity uint32, u
 	}
 	for _, q := range requests {
 		q.Address = s.Address
+		q.AccountId = s.ID
 		q.Mailbox = mailbox
 		q.Source = s.Source
 		q.UidValidity = validity
@@ -252,10 +263,11 @@ func (s *Account) Update(ctx context.Context, mailbox string, validity uint32, u
 // Finish implements Sink.
 func (s *Account) Finish(ctx context.Context, m migrate.Mailbox) error {
 	_, err := call(ctx, s.Admin.FinishImport, &adminpb.FinishImportRequest{
-		Address: s.Address,
-		Mailbox: m.Name,
-		UidNext: m.UIDNext,
-		Back:    s.Back,
+		Address:   s.Address,
+		AccountId: s.ID,
+		Mailbox:   m.Name,
+		UidNext:   m.UIDNext,
+		Back:      s.Back,
 	})
 	return err
 }
@@ -299,6 +311,7 @@ func (s *Account) sendUIDLs(
 		}
 	}
 	q.Address = s.Address
+	q.AccountId = s.ID
 	q.Source = s.Source
 	q.Step = step
 	q.Listed = listed
@@ -311,8 +324,9 @@ func (s *Account) Subscribe(ctx context.Context, names []string) error {
 		return nil // restoring one mailbox does not change subscriptions
 	}
 	_, err := call(ctx, s.Admin.ImportSubscriptions, &adminpb.ImportSubscriptionsRequest{
-		Address: s.Address,
-		Names:   names,
+		Address:   s.Address,
+		AccountId: s.ID,
+		Names:     names,
 	})
 	return err
 }
