@@ -6,6 +6,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/cmd/altmail/server"
 )
 
@@ -29,6 +30,7 @@ func (c *serveCmd) Run(e *env) error {
 	tuneCollector()
 	log := slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
 	slog.SetDefault(log) // for package boundary
+	fitToMemory(log)
 	n, err := server.Open(e.ctx, cfg, keySource(e, cfg), log, e.stderr)
 	if err != nil {
 		return err
@@ -38,4 +40,17 @@ func (c *serveCmd) Run(e *env) error {
 	}
 	err = n.Wait()
 	return errors.Join(err, n.Stop())
+}
+
+// fitToMemory sizes the caches, the budgets and the garbage collector for the memory of the machine
+// or of the node's cgroup.
+func fitToMemory(log *slog.Logger) {
+	limit, err := ram.Measure()
+	if err != nil {
+		log.Warn("assuming that the node may use all memory of the machine", "err", err)
+	}
+	ram.SetLimit(limit)
+	if limit > 0 && limit < ram.Ample {
+		log.Info("fitted the caches to the node's memory", "mebibytes", limit>>20)
+	}
 }

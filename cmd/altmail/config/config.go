@@ -163,10 +163,10 @@ func parsePrefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
 // Limits bound what clients can use.
 type Limits struct {
 	MessageSize        Size `toml:"message_size" comment:"Largest message accepted."`
-	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A node takes five times as many, but at least 4000, and a /24 or /48 gets a quarter of that. This host and login.trusted_servers have no limit of their own."`
+	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A node takes five times as many, but at least 4000, and a /24 or /48 gets a quarter of that. A node with less than 2GiB of memory takes fewer. This host and login.trusted_servers have no limit of their own."`
 	SessionsPerAccount int  `toml:"sessions_per_account" comment:"Connections of one account to a node: for IMAP, POP3 and ManageSieve together, and for each submission port."`
 	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account set --mask sets it per account. 0 means no limit."`
-	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Memory for the messages that are being received at one time."`
+	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Memory for the messages that are being received at one time. On a node with less than 2GiB of memory, the default shrinks in proportion."`
 	DefaultQuota       Size `toml:"default_quota" comment:"Quota of accounts that are added without --quota. Existing accounts keep theirs. 0 means no limit."`
 	// SharingDomains is imap.Config.SharingDomains.
 	SharingDomains []string `toml:"sharing_domains" comment:"Domains (in ASCII form) whose users see the mailboxes they share with each other at once. Elsewhere the recipient must subscribe first, or you run altmail account share."`
@@ -176,7 +176,7 @@ type Limits struct {
 
 // Store sizes the stores.
 type Store struct {
-	Cache            Size     `toml:"cache" scope:"node" comment:"Memory for the state database: recent writes take about 32MiB of it, and cached blocks the rest."`
+	Cache            Size     `toml:"cache" scope:"node" comment:"Memory for the state database: recent writes take about 32MiB of it, and cached blocks the rest. On a node with less than 2GiB of memory, the default shrinks in proportion."`
 	LogEntries       int      `toml:"log_entries" internal:"true" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
 	EraseWithin      Duration `toml:"erase_within" comment:"Deleted mail is erased from each node's disk within this much running time."`
 	DeferredCommands []string `toml:"deferred_commands" comment:"Kinds of change that get a temporary error, because one of them has stopped the cluster. altmail cluster skip adds them. Unset this when all nodes run a corrected version."`
@@ -261,11 +261,11 @@ func Default() *Config {
 			MessageSize:        50 << 20,
 			ConnectionsPerIP:   800,
 			SessionsPerAccount: 128,
-			MemoryInFlight:     256 << 20,
+			MemoryInFlight:     defaultMemoryInFlight,
 			DefaultQuota:       10 << 30,
 		},
 		KeepAlive: KeepAlive{Interval: Duration(12 * time.Minute)},
-		Store:     Store{Cache: 64 << 20, LogEntries: 200_000, EraseWithin: Duration(7 * 24 * time.Hour)},
+		Store:     Store{Cache: defaultCache, LogEntries: 200_000, EraseWithin: Duration(7 * 24 * time.Hour)},
 	}
 }
 

@@ -290,7 +290,14 @@ func (c *Config) RemoveOverride(s Setting) {
 func (c *Config) Merge(cluster map[string]string) (*Config, map[string]error) {
 	refused := map[string]error{}
 	// In this order, a setting follows those that it needs.
-	keys := slices.Sorted(maps.Keys(cluster))
+	var keys []string
+	for _, key := range slices.Sorted(maps.Keys(cluster)) {
+		if s, err := FindSetting(key); err != nil || !s.Shared {
+			refused[key] = errors.New("this version does not know it; upgrade the node")
+			continue
+		}
+		keys = append(keys, key)
+	}
 	if merged, err := c.mergeKeys(cluster, keys...); err == nil {
 		return merged, refused
 	}
@@ -316,8 +323,8 @@ func (c *Config) mergeKeys(cluster map[string]string, keys ...string) (*Config, 
 	maps.Copy(next.origins, c.origins)
 	for _, key := range keys {
 		s, err := FindSetting(key)
-		if err != nil || !s.Shared {
-			return nil, errors.New("this version does not know it; upgrade the node")
+		if err != nil {
+			return nil, err
 		}
 		if c.Origin(s) == FromFile {
 			continue

@@ -106,6 +106,20 @@ func TestMerge(t *testing.T) {
 	}
 }
 
+// A setting of a newer version must not cost those that are valid only together.
+func TestMergeBesideUnknownSetting(t *testing.T) {
+	file, err := load(t, minimal)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, refused := file.Merge(map[string]string{
+		"accounts.read_only_after": "'3d'", "accounts.defer_after": "'7d'", "accounts.close_after": "'10d'", "future.key": "1",
+	})
+	if c.Accounts.DeferAfter != 7*day || c.Accounts.CloseAfter != 10*day || len(refused) != 1 || refused["future.key"] == nil {
+		t.Errorf("%+v, refused %v", c.Accounts, refused)
+	}
+}
+
 func TestReload(t *testing.T) {
 	c, err := load(t, minimal+"[limits]\nsessions_per_account=200\n")
 	if err != nil {

@@ -131,7 +131,7 @@ var (
 		Severity: condition.Warning,
 		Subject:  "the domain",
 		Meaning:  "A node cannot pass incoming mail to the other server of a domain that is partly here. The senders keep that mail.",
-		Remedy:   "Repair that server, or correct its address with `altmail route set`.",
+		Remedy:   "Repair that server, or give its address with `altmail route set DOMAIN --relay HOST:PORT`.",
 	})
 	senderBlocklisted = condition.Define(condition.Kind{
 		Code:     "sender_blocklisted",

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -73,6 +74,8 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.brake.ListNodeWarnings(),
 		n.upkeep.ListWarnings(),
 		n.publisher.ListNodeWarnings(),
+		n.provision.Notifier.ListNodeWarnings(),
+		n.billing.ListNodeWarnings(),
 	)
 }
 
@@ -98,51 +101,90 @@ func (n *Node) intakeWarnings() (out []condition.Condition) {
 // describeCluster returns the parts of cluster status that are the same on every node. It reads only
 // this node's state.
 func (n *Node) describeCluster(ctx context.Context, growth *states.GrowthAdvice) admin.Overview {
-	var out admin.Overview
-	describeQueue := func() []condition.Condition {
-		queued := n.sender.runner.Stats()
-		waiting := queued.Held[mailstore.NotHeld]
-		out.Queue = &adminpb.QueueSummary{
+	read := func(part string, list func() []condition.Condition) []condition.Condition {
+		return n.statusParts.readPart(part, func() admin.Overview { return admin.Overview{Conditions: list()} }).Conditions
+	}
+	queue := n.statusParts.readPart("queue", n.describeQueue)
+	backup := n.statusParts.readPart("backup", func() (out admin.Overview) {
+		out.Backup, out.Conditions = n.describeBackups()
+		return out
+	})
+	contact := n.currentConfig().Provider.Contact
+	conditions := slices.Concat(
+		queue.Conditions,
+		read("logins", n.listLoginConditions),
+		read("certificates", n.acme.ListWarnings),
+		read("dns", n.domains.ListDNSWarnings),
+		read("domains", n.domains.ListLocationNotes),
+		read("dns-updates", n.publisher.ListConditions),
+		backup.Conditions,
+		read("bucket", n.offload.ListWarnings),
+		read("groups", growth.ListWarnings),
+		read("skips", n.brake.ListWarnings),
+		read("erasures", func() []condition.Condition { return n.provision.Closures.SummarizeErasures(ctx) }),
+		read("names", func() []condition.Condition { return n.provision.Addresses.ListHolderWarnings(ctx) }),
+		read("group-addresses", n.provision.Addresses.ListGroupWarnings),
+		read("billing", func() []condition.Condition { return n.billing.SummarizeBilling(ctx) }),
+		listFilterNotes(n.currentConfig().Junk),
+		read("contact", func() []condition.Condition { return n.listContactNotes(ctx, contact) }),
+	)
+	return admin.Overview{Queue: queue.Queue, Backup: backup.Backup, Conditions: conditions}
+}
+
+// describeQueue returns the part of cluster status about the outbound queue.
+func (n *Node) describeQueue() admin.Overview {
+	queued := n.sender.runner.Stats()
+	waiting := queued.Held[mailstore.NotHeld]
+	return admin.Overview{
+		Queue: &adminpb.QueueSummary{
 			Waiting:       uint32(waiting),
 			Held:          uint32(queued.Entries - waiting),
 			OldestSeconds: uint32(queued.Oldest.Seconds()),
-		}
-		return n.queueProblems(queued)
+		},
+		Conditions: n.queueProblems(queued),
 	}
-	describeBackups := func() (conditions []condition.Condition) {
-		out.Backup, conditions = n.describeBackups()
-		return conditions
-	}
-	contact := n.currentConfig().Provider.Contact
-	out.Conditions = slices.Concat(
-		readStatusPart("queue", describeQueue),
-		readStatusPart("logins", n.listLoginConditions),
-		readStatusPart("certificates", n.acme.ListWarnings),
-		readStatusPart("dns", n.domains.ListDNSWarnings),
-		readStatusPart("domains", n.domains.ListLocationNotes),
-		readStatusPart("dns-updates", n.publisher.ListConditions),
-		readStatusPart("backup", describeBackups),
-		readStatusPart("bucket", n.offload.ListWarnings),
-		readStatusPart("groups", growth.ListWarnings),
-		readStatusPart("skips", n.brake.ListWarnings),
-		readStatusPart("erasures", func() []condition.Condition { return n.provision.Closures.SummarizeErasures(ctx) }),
-		readStatusPart("names", func() []condition.Condition { return n.provision.Addresses.ListHolderWarnings(ctx) }),
-		readStatusPart("group-addresses", n.provision.Addresses.ListGroupWarnings),
-		readStatusPart("billing", func() []condition.Condition { return n.billing.SummarizeBilling(ctx) }),
-		listFilterNotes(n.currentConfig().Junk),
-		readStatusPart("contact", func() []condition.Condition { return n.listContactNotes(ctx, contact) }),
-	)
-	return out
 }
 
-// readStatusPart returns the result of list, or a warning if that panics. All nodes have the same data,
-// so such a panic would otherwise stop the status and the alerts on all of them.
-func readStatusPart(part string, list func() []condition.Condition) (out []condition.Condition) {
-	if boundary.Contain(boundary.Job, func() { out = list() }) {
-		return []condition.Condition{condition.Unreadable.New(part,
-			"a bug hides a part of the status (%s); report it with the output of journalctl -u altmail -g panic", part)}
+// statusPartLimit is how long cluster status waits for one of its parts.
+const statusPartLimit = 20 * time.Second
+
+// statusParts keeps a panic or a hang in one part of the status from the others. All nodes have the same
+// data, so such a bug would otherwise stop the status and the alerts on all of them.
+type statusParts struct {
+	// overdue has, by part, a channel that is closed when its last overdue call has returned.
+	overdue sync.Map
+}
+
+// readPart returns the result of describe, or a warning if that panics or hangs. A part is not called
+// again while it hangs.
+func (p *statusParts) readPart(part string, describe func() admin.Overview) admin.Overview {
+	warn := func(format string) admin.Overview {
+		return admin.Overview{Conditions: []condition.Condition{condition.Unreadable.New(part, format, part)}}
 	}
-	return out
+	const hangs = "a part of the status (%s) does not answer; if that lasts, check the disk with dmesg, and run systemctl restart altmail"
+	if last, ok := p.overdue.Load(part); ok {
+		select {
+		case <-last.(chan struct{}):
+		default:
+			return warn(hangs)
+		}
+	}
+
+	var out admin.Overview
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if boundary.Contain(boundary.Job, func() { out = describe() }) {
+			out = warn("a bug hides a part of the status (%s); report it with the output of journalctl -u altmail -g panic")
+		}
+	}()
+	select {
+	case <-done:
+		return out
+	case <-time.After(statusPartLimit):
+		p.overdue.Store(part, done)
+		return warn(hangs)
+	}
 }
 
 // listLoginConditions returns a warning while logins are closed.

@@ -21,7 +21,7 @@ func (n *Node) newImportRunner() *importjob.Runner {
 		Dial:        dialer.DialContext,
 		Roots:       n.sender.clientConfig.Roots,
 		Fair:        n.conns.Fair,
-		Memory:      int64(n.cfg.Limits.MemoryInFlight),
+		Memory:      n.cfg.Limits.ScaleImportMemory(),
 		MessageSize: func() int64 { return int64(n.currentConfig().Limits.MessageSize) },
 	})
 }

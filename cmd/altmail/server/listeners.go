@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/session"
@@ -33,8 +34,8 @@ type listener struct {
 	metrics  func(gaugeFunc, countFunc)
 }
 
-// minStrangers is how many connections without a login a node takes at least. docs/capacity.md
-// states their memory.
+// minStrangers is how many connections without a login a node with ample memory takes at least.
+// docs/capacity.md states their memory.
 const minStrangers = 4000
 
 // readConnectionLimits returns the limits of the mail and web ports. Clients leave a quarter of the
@@ -43,7 +44,7 @@ func (n *Node) readConnectionLimits() admission.Limits {
 	perAddress := n.currentConfig().Limits.ConnectionsPerIP
 	return admission.Limits{
 		Connections: admission.ReadDescriptorLimit() / 4 * 3,
-		Strangers:   max(minStrangers, 5*perAddress),
+		Strangers:   ram.Scale(max(minStrangers, 5*perAddress)),
 		PerAddress:  perAddress,
 	}
 }

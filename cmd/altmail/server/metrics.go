@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"regexp"
 	"runtime"
 	"strings"
 
@@ -19,7 +20,9 @@ import (
 // altmail_<part>_<thing>_<unit>; no label names an account.
 func (n *Node) metricsCollector() prometheus.Gatherer {
 	r := prometheus.NewRegistry()
-	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), &collector{n})
+	liveHeap := collectors.GoRuntimeMetricsRule{Matcher: regexp.MustCompile(`^/gc/heap/live:bytes$`)}
+	r.MustRegister(collectors.NewGoCollector(collectors.WithGoCollectorRuntimeMetrics(liveHeap)))
+	r.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), &collector{n})
 	return r
 }
 
@@ -43,6 +46,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		c.send(ch, prometheus.CounterValue, name, help, float64(v), labels)
 	}
 	gauge("altmail_build_info", "1, with the version as a label.", 1, "version", Release(), "go", runtime.Version())
+	c.n.memoryMetrics(gauge)
 	c.n.raftMetrics(gauge)
 	c.n.queueMetrics(gauge, count)
 	c.n.bodyMetrics(gauge, count)

@@ -44,6 +44,8 @@ type Node struct {
 	jobs job.Runner
 	// isServing is set once the node has started.
 	isServing atomic.Bool
+	// statusParts reads the parts of cluster status.
+	statusParts statusParts
 
 	// cfg is the file at the start. Use it only for the node's own settings; see currentConfig.
 	cfg      *config.Config
@@ -191,7 +193,7 @@ func (n *Node) createMailAPI() error {
 		Mail:         n.states.Mail,
 		Logger:       n.log,
 		Now:          n.clock.now,
-		SealedMemory: int64(n.cfg.Limits.MemoryInFlight),
+		SealedMemory: n.cfg.Limits.ScaleMemoryInFlight(),
 		AccountLimit: n.bodies.AccountLimit,
 		TraceFor:     n.traceFor,
 		NodeName:     n.cfg.Name,

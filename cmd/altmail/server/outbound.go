@@ -238,6 +238,10 @@ func (n *Node) listRelayWarnings() (out []condition.Condition) {
 		return []condition.Condition{condition.Unreadable.New("routes", "the routes cannot be read; run: altmail check")}
 	}
 	for _, domain := range slices.Sorted(maps.Keys(faults)) {
+		location, err := n.lookup.LocateDomain(domain)
+		if err == nil && location != lookup.Partly { // the move has ended
+			continue
+		}
 		out = append(out, relayFailing.New(domain,
 			"it defers incoming mail for the other server of %s (%s); repair that server, or see altmail route list", domain, faults[domain]))
 	}

@@ -174,7 +174,7 @@ type smtpService struct {
 }
 
 func (n *Node) addSMTPListeners() error {
-	memory := membudget.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
+	memory := membudget.NewBudget(n.cfg.Limits.ScaleMemoryInFlight(), n.log.With("service", "smtp"))
 	outbound := &smtp.Outbound{Lookup: n.lookup, Commit: n.commit, Runner: n.sender.runner, Relays: n.sender.relays, Keys: n.sender.keys}
 	for _, service := range []smtpService{
 		{name: "smtp", addrs: n.cfg.SMTP.Listen, role: smtp.MX},
@@ -364,7 +364,7 @@ func addIMAPSettings(c imap.Config, cfg *config.Config) imap.Config {
 		StillHere:          time.Duration(cfg.KeepAlive.Interval),
 		MessagesPerCommand: cfg.Limits.MessagesPerCommand,
 		MessageSize:        int64(cfg.Limits.MessageSize),
-		AppendMemory:       int64(cfg.Limits.MemoryInFlight),
+		AppendMemory:       cfg.Limits.ScaleMemoryInFlight(),
 	}
 	return c
 }

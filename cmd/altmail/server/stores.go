@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
@@ -44,7 +45,12 @@ func (n *Node) openStores() error {
 	n.damage = upkeep.NewDamage(n.log)
 	files := n.space.Wrap(disk.System)
 
-	options := machine.Options{CacheBytes: int64(n.cfg.Store.Cache), Logger: n.log, Fatal: n.die}
+	options := machine.Options{
+		CacheBytes:    n.cfg.Store.ScaleCache(),
+		MemTableBytes: ram.Scale(machine.DefaultMemTableBytes),
+		Logger:        n.log,
+		Fatal:         n.die,
+	}
 	countDamage := func() { n.damage.Add(group.AlarmDamaged, cluster.Directory) }
 	var err error
 	n.db, err = upkeep.OpenState(files, n.cfg, n.ring, n.local.Identity(), options, countDamage)

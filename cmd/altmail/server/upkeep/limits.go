@@ -7,6 +7,7 @@ import (
 
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/mailstore/body"
 )
 
@@ -151,8 +152,8 @@ func (r *Runner) CheckLimits(context.Context) error {
 		files:  r.limits.measureTask(filesFact),
 		scrub:  r.limits.measureTask(scrubFact),
 		table:  uint64(st.Bodies) * bytesPerBody,
-		cache:  uint64(r.Config.Store.Cache),
-		ram:    measureMemory(),
+		cache:  uint64(r.Config.Store.ScaleCache()),
+		ram:    uint64(ram.Limit()),
 	}
 	if at, ok := r.Indexer.Compared(); ok {
 		u.search = time.Since(at)
