@@ -79,8 +79,9 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 			kept++
 		}
 	}
-	fmt.Fprintf(c.textOutput(e), "%d accounts made, %d passwords replaced, %d accounts left as they are\n",
-		made, replaced, kept)
+	fmt.Fprintf(c.textOutput(e), "%s made, %s replaced, %s\n",
+		formatCount(made, "account", "accounts"), formatCount(replaced, "password", "passwords"),
+		formatCount(kept, "account left as it is", "accounts left as they are"))
 	switch {
 	case bad > 0:
 		err = exit.Errorf(exit.Partly, "%d lines could not be imported; see above", bad)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -22,6 +23,24 @@ type clusterStatusCmd struct {
 	jsonFlag
 	Verbose bool   `help:"Also show ids, feature levels, round trips, and the terms and indexes of all replicas."`
 	HTTP    string `help:"Ask the node's read-only port (admin.http). Needs neither root nor the configuration." placeholder:"HOST:PORT"`
+	Ready   bool   `help:"Only check that this node serves mail, as /readyz does. Exits 69 if it does not. This is the container's health check." excludes:"json,verbose,http"`
+}
+
+// checkReady prints the node's readiness checks, and returns an error if one of them fails.
+func (c *clusterStatusCmd) checkReady(e *env) error {
+	cfg, err := loadConfig(c.Config)
+	if err != nil {
+		return err
+	}
+	checks, isReady, err := adminclient.FetchReadiness(e.ctx, cfg.AdminSocket())
+	if err != nil {
+		return err
+	}
+	fmt.Fprint(e.stdout, checks)
+	if !isReady {
+		return exit.Errorf(exit.Unavailable, "this node does not serve mail")
+	}
+	return nil
 }
 
 func (c *clusterStatusCmd) fetchStatus(e *env) (*adminpb.ClusterStatusResponse, error) {
@@ -53,6 +72,9 @@ func (c *clusterStatusCmd) fetchStatus(e *env) (*adminpb.ClusterStatusResponse, 
 }
 
 func (c *clusterStatusCmd) Run(e *env) error {
+	if c.Ready {
+		return c.checkReady(e)
+	}
 	r, err := c.fetchStatus(e)
 	if err != nil {
 		return err

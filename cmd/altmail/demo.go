@@ -66,6 +66,7 @@ func (c *demoCmd) Run(e *env) error {
 		Bucket:    c.Bucket,
 		S3Keys:    c.S3Keys,
 		SignUp:    c.SignUp,
+		InImage:   runsInImage(),
 	}
 	if d.Dir == "" {
 		d.Dir, err = os.MkdirTemp("", "altmail-demo-")

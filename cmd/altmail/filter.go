@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/cmd/altmail/setup"
 )
 
 type filterCmd struct {
@@ -21,8 +20,7 @@ func (c *filterSetupCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	s := &setup.Setup{Packaged: c.Config == defaultConfig, Progress: e.stderr}
-	result, err := s.RunFilter(e.ctx, file)
+	result, err := c.newSetup(e).RunFilter(e.ctx, file)
 	if err != nil {
 		return err
 	}

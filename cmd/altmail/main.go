@@ -58,6 +58,9 @@ type cli struct {
 // defaultConfig is the default of --config, and the file that the systemd unit uses.
 const defaultConfig = "/etc/altmail/altmail.toml"
 
+// runsInImage reports whether the program runs in the container image, which sets this variable.
+func runsInImage() bool { return os.Getenv("ALTMAIL_IMAGE") != "" }
+
 // configFlag is the flag of every command that refers to a node.
 type configFlag struct {
 	Config string `help:"Configuration file of the node. Default: ${default}." default:"/etc/altmail/altmail.toml" type:"path" placeholder:"FILE"`

@@ -62,7 +62,7 @@ func TestScripts(t *testing.T) {
 		Condition:          checkCondition,
 		RequireUniqueNames: true,
 		Setup: func(env *testscript.Env) error {
-			env.Values[zoneKey{}] = sync.OnceValue(func() *dnstest.Server { return dnstest.Start(t, "") })
+			provideNameServer(t, env)
 			n := 5000
 			if raceDetector {
 				n = 2000
@@ -204,6 +204,11 @@ func cmdKeySource(ts *testscript.TestScript, neg bool, args []string) {
 
 // zoneKey names the function that returns a script's DNS server.
 type zoneKey struct{}
+
+// provideNameServer gives a script the DNS server that its first command zone starts.
+func provideNameServer(t *testing.T, env *testscript.Env) {
+	env.Values[zoneKey{}] = sync.OnceValue(func() *dnstest.Server { return dnstest.Start(t, "") })
+}
 
 func cmdZone(ts *testscript.TestScript, neg bool, files []string) {
 	if neg {

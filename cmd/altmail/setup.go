@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -24,8 +25,20 @@ type setupCmd struct {
 	jsonFlag
 }
 
+// newSetup returns a run of the setup for the node of this configuration file.
+func (f configFlag) newSetup(e *env) *setup.Setup {
+	s := &setup.Setup{Path: f.Config, Progress: e.stderr}
+	if f.Config == defaultConfig {
+		s.InImage = runsInImage()
+		s.Packaged = !s.InImage
+	}
+	return s
+}
+
 func (c *setupCmd) Run(e *env) (err error) {
-	s := &setup.Setup{Options: c.Options, Path: c.Config, Packaged: c.Config == defaultConfig, Progress: e.stderr}
+	s := c.newSetup(e)
+	s.Options = c.Options
+	defer func() { err = errors.Join(err, s.Close()) }()
 	if f, ok := e.stdin.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		s.Ask = newQuestioner(e)
 	}
@@ -132,7 +145,7 @@ func (r *setupResult) printText(w io.Writer) {
 		fmt.Fprintf(w, "\n%s", cmp.Or(r.Changes, r.Zone))
 	}
 	if r.Zone != "" && len(r.Warnings) > 0 { // the zone has scrolled them away
-		fmt.Fprintf(w, "\nRead the %s above the DNS records.\n", formatCount(len(r.Warnings), "warning", "warnings"))
+		fmt.Fprintf(w, "\nSetup has printed %s above the DNS records.\n", formatCount(len(r.Warnings), "warning", "warnings"))
 	}
 	if r.Password != "" {
 		fmt.Fprintf(w, "\nThe password of %s, which is shown only now: %s\n", r.Postmaster, r.Password)

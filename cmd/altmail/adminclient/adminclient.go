@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -17,8 +18,20 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
+// baseURL begins the address of each request. Its host has no meaning.
+const baseURL = "http://altmail"
+
 // Dial returns the admin API behind a socket. Its errors carry an exit code.
 func Dial(path string) (adminpbconnect.AdminClient, error) {
+	hc, err := newHTTPClient(path)
+	if err != nil {
+		return nil, err
+	}
+	return adminpbconnect.NewAdminClient(hc, baseURL), nil
+}
+
+// newHTTPClient returns a client whose requests go to a socket. Its errors carry an exit code.
+func newHTTPClient(path string) (*http.Client, error) {
 	err := unix.Access(path, unix.W_OK)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -39,7 +52,31 @@ func Dial(path string) (adminpbconnect.AdminClient, error) {
 			return conn, err
 		},
 	}}
-	return adminpbconnect.NewAdminClient(hc, "http://altmail"), nil
+	return hc, nil
+}
+
+// FetchReadiness returns the lines of /readyz from the node behind a socket, and whether all of its
+// checks pass. It waits at most 8 s. Its errors carry an exit code.
+func FetchReadiness(ctx context.Context, socket string) (checks string, isReady bool, err error) {
+	hc, err := newHTTPClient(socket)
+	if err != nil {
+		return "", false, err
+	}
+	hc.Timeout = 8 * time.Second // the node gives its checks 5 s
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, baseURL+"/readyz", nil)
+	if err != nil {
+		return "", false, err
+	}
+	resp, err := hc.Do(req)
+	if err != nil {
+		return "", false, exit.With(exit.Unavailable, err)
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
+	if err != nil {
+		return "", false, exit.With(exit.Unavailable, err)
+	}
+	return string(b), resp.StatusCode == http.StatusOK, nil
 }
 
 // FetchStatus asks the node behind a socket for the cluster's status. It waits at most 3 s.

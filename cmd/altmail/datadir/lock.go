@@ -84,7 +84,8 @@ func (l *Lock) Close() error { return errors.Join(unlockFile(l.f), l.f.Close()) 
 // not yet reached its exec has a copy of the descriptor.
 func unlockFile(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) }
 
-// LockOwner returns the process that runs on a data directory.
+// LockOwner returns the process that runs on a data directory. The id is that in the process's own PID
+// namespace, so it is 1 for a node in a container.
 func LockOwner(dir string) (pid int, ok bool) {
 	f, err := os.Open(lockPath(dir))
 	if err != nil {
@@ -101,7 +102,7 @@ func LockOwner(dir string) (pid int, ok bool) {
 		return 0, false
 	}
 	pid, err = strconv.Atoi(strings.TrimSpace(string(b[:n])))
-	if err != nil || pid <= 1 {
+	if err != nil || pid < 1 {
 		return 0, false
 	}
 	return pid, true

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -31,5 +32,21 @@ func TestCloseReleasesDuplicates(t *testing.T) {
 	}
 	if err := second.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// A node in a container is the first process of its PID namespace.
+func TestOwnerInContainer(t *testing.T) {
+	dir := t.TempDir()
+	lock, err := Acquire(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if err := os.WriteFile(lockPath(dir), []byte("1\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if pid, ok := LockOwner(dir); !ok || pid != 1 {
+		t.Errorf("LockOwner returns %d, %t", pid, ok)
 	}
 }

@@ -38,8 +38,8 @@ func (d *Cluster) attachBucket() error {
 
 func (d *Cluster) explainBucket(w io.Writer, at *Node) {
 	fmt.Fprintf(w, "\nEach message moves to the bucket within about 15 seconds; a real cluster waits 30 days. "+
-		"Watch it:\n  %s bucket status --config %s\n", d.Exe, at.Config)
+		"Watch it:\n  %s bucket status --config %s\n", d.formatProgram(), at.Config)
 	fmt.Fprintf(w, "Read it again, also with the store stopped. "+
 		"To empty the bucket, run this half a minute before you end the demo:\n  %s bucket detach --config %s\n",
-		d.Exe, at.Config)
+		d.formatProgram(), at.Config)
 }

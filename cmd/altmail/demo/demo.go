@@ -74,6 +74,7 @@ type Cluster struct {
 	Bucket, S3Keys string
 	SignUp         bool // let strangers sign up and pay
 	Verbose        bool // report each step of the start
+	InImage        bool // the demo runs in the container image
 	Info           Info // filled by Start
 
 	mu    sync.Mutex
@@ -405,7 +406,7 @@ func (d *Cluster) setUpAccount() error {
 func (d *Cluster) Stop() {
 	var wg sync.WaitGroup
 	for _, n := range d.Info.Nodes {
-		if pid, ok := datadir.LockOwner(n.DataDir); ok {
+		if pid, ok := datadir.LockOwner(n.DataDir); ok && pid != 1 { // 1 is a node in another container
 			wg.Go(func() { d.stopProcess(n, pid) })
 		}
 	}
@@ -466,18 +467,23 @@ func (d *Cluster) Explain(w io.Writer) {
 		"The user's page is at https://%s/account/\n", last.IMAPS, last.Submissions, last.POP3S, last.Web)
 	fmt.Fprintf(w, "\nIn another terminal, deliver a message to %s:\n", first.Name)
 	send(first, "one", "It works.")
-	if len(n) < 3 { // the cluster would not survive a kill
+	switch {
+	case len(n) < 3: // the cluster would not survive a kill
 		fmt.Fprintln(w, "Read it:")
 		read(1)
-	} else {
+	case d.InImage && os.Getppid() <= 1: // on the host, the PIDs would name other processes
+		fmt.Fprintln(w, "Read it:")
+		read(1)
+		fmt.Fprintln(w, "The PIDs are those inside the container. To kill a node, start the container with --pid host.")
+	default:
 		fmt.Fprintf(w, "Kill that node and read the message from %s:\n  kill -9 %d\n", last.Name, first.PID)
 		read(1)
 		fmt.Fprintln(w, "The other nodes still accept mail:")
 		send(n[1], "two", "It still works.")
 		read(2)
-		fmt.Fprintf(w, "Start %s again:\n  %s serve --config %s &\n", first.Name, d.Exe, first.Config)
+		fmt.Fprintf(w, "Start %s again:\n  %s serve --config %s &\n", first.Name, d.formatProgram(), first.Config)
 	}
-	fmt.Fprintf(w, "Show the cluster:\n  %s cluster status --config %s\n", d.Exe, last.Config)
+	fmt.Fprintf(w, "Show the cluster:\n  %s cluster status --config %s\n", d.formatProgram(), last.Config)
 	if d.Bucket != "" {
 		d.explainBucket(w, last)
 	}
@@ -485,6 +491,15 @@ func (d *Cluster) Explain(w io.Writer) {
 		d.explainSignUp(w, last)
 	}
 	fmt.Fprintln(w, "\nEach node's log is beside its altmail.toml. Ctrl-C ends the demo.")
+}
+
+// formatProgram returns how the user runs the program in another terminal. The container has its
+// name from docs/container.md.
+func (d *Cluster) formatProgram() string {
+	if d.InImage {
+		return "podman exec altmail-demo altmail"
+	}
+	return d.Exe
 }
 
 // reportProgress reports a step of the start to a person who waits for it.

@@ -85,7 +85,7 @@ func (d *Cluster) waitForSignUp(ctx context.Context) error {
 func (d *Cluster) explainSignUp(w io.Writer, n *Node) {
 	fmt.Fprintf(w, "\nSign up as a new customer at https://%s/signup\n"+
 		"Its links for paying lead nowhere. This command plays Stripe's part, and pays for all who have signed up:\n"+
-		"  %s demo --pay --dir %s\n", n.Web, d.Exe, d.Dir)
+		"  %s demo --pay --dir %s\n", n.Web, d.formatProgram(), d.Dir)
 }
 
 // PayAll sends Stripe's events for a month's subscription of each pending account, to the running demo

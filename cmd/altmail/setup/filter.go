@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,6 +23,8 @@ const (
 	filterController = "unix:/run/altmail-filter/controller.sock"
 	// filterWait is how long rspamd may take to start. The first time, it compiles its lists.
 	filterWait = 3 * time.Minute
+
+	imageFilterAdvice = "the container image has no rspamd, so connect one of the host, as docs/container.md shows"
 )
 
 // FilterResult is the outcome of RunFilter. Fields are only added.
@@ -33,7 +36,7 @@ type FilterResult struct {
 }
 
 // RunFilter starts and tests the spam filter of a running node, and then makes the whole cluster use
-// ours. Of the exported fields, it needs only Packaged and Progress. Its errors carry an exit code.
+// ours. Of the exported fields, it needs only Packaged, InImage and Progress. Its errors carry an exit code.
 func (s *Setup) RunFilter(ctx context.Context, file *config.Config) (_ *FilterResult, err error) {
 	s.cfg = file
 	s.result = Result{Warnings: []string{}}
@@ -45,10 +48,26 @@ func (s *Setup) RunFilter(ctx context.Context, file *config.Config) (_ *FilterRe
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkUpgradeFinished(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.connectFilter(ctx, current.Junk); err != nil {
 		return nil, err
 	}
 	return &FilterResult{Node: file.Name, Warnings: s.result.Warnings}, nil
+}
+
+// checkUpgradeFinished returns an error while a node may have version 0.1.0, whose package has no filter.
+func (s *Setup) checkUpgradeFinished(ctx context.Context) error {
+	status, err := s.admin.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(status.Groups, func(g *adminpb.GroupStatus) bool { return g.Level >= 2 }) {
+		return nil
+	}
+	return exit.Errorf(exit.NotAllowed,
+		"the spam filter is not available until all servers have been upgraded to version 0.2.0 (feature level 2)")
 }
 
 // prepareFilter is the step of Run for the spam filter. Only a new cluster gets one, because the
@@ -60,6 +79,8 @@ func (s *Setup) prepareFilter(ctx context.Context, settings config.Junk, isNewCl
 		err = s.startFilter(ctx)
 	case len(settings.Peers()) > 0:
 		s.reportStep("the settings name a mail filter of your own, which stays as it is")
+	case s.InImage:
+		s.addWarning("the cluster has no spam filter; %s", imageFilterAdvice)
 	case isNewCluster:
 		err = s.connectFilter(ctx, settings)
 	default:
@@ -112,6 +133,9 @@ func checkFilterSettings(settings config.Junk) error {
 
 // checkFilterHost returns an error unless this host can run our filter.
 func (s *Setup) checkFilterHost() error {
+	if s.InImage {
+		return exit.Errorf(exit.Config, imageFilterAdvice)
+	}
 	if !s.Packaged || !runsSystemd() {
 		return exit.Errorf(exit.Config, "altmail's own filter needs a node that its systemd unit runs; "+
 			"connect an rspamd of your own, as docs/filtering.md shows")

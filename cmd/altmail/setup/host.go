@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -67,12 +68,20 @@ func runAs(owner *syscall.Credential, f func() error) (err error) {
 	return f()
 }
 
+// makeSyncedDir is os.Mkdir for a directory that must outlast a power loss.
+func makeSyncedDir(dir string, mode os.FileMode) error {
+	if err := os.Mkdir(dir, mode); err != nil {
+		return err
+	}
+	return disk.SyncDir(disk.Private, filepath.Dir(filepath.Clean(dir)))
+}
+
 // prepareDir creates a directory for a user, or gives an empty one to that user.
 func prepareDir(dir string, mode os.FileMode, owner *syscall.Credential) error {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return err
 	}
-	if err := os.Mkdir(dir, mode); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := makeSyncedDir(dir, mode); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	entries, err := os.ReadDir(dir)
@@ -147,6 +156,22 @@ func (s *Setup) enrollNode(newFiles []string) error {
 		s.reportStep("%s has joined the cluster", s.cfg.Name)
 	} else {
 		s.reportStep("%s is the first node of a new cluster", s.cfg.Name)
+	}
+	return nil
+}
+
+// checkMount returns an error if the node cannot write to a directory of its container. In the image,
+// the directory of the unlock key belongs to root, so that no key is made that ends with the container.
+func (s *Setup) checkMount(dir string) error {
+	if !s.InImage {
+		return nil
+	}
+	if os.Geteuid() == 0 {
+		return exit.Errorf(exit.NotAllowed, "run altmail setup as the image's own user, not as root")
+	}
+	if err := unix.Access(dir, unix.W_OK); err != nil {
+		return exit.Errorf(exit.Config, "%s: %w; mount a directory there that belongs to the user %d, "+
+			"as docs/container.md shows", dir, err, os.Geteuid())
 	}
 	return nil
 }
@@ -239,7 +264,13 @@ func (s *Setup) startInBackground(ctx context.Context) error {
 	}
 
 	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
+	go func() {
+		ended <- cmd.Wait()
+		close(ended)
+	}()
+	if s.InImage {
+		s.stopNode = func() error { return stopProcess(cmd.Process, ended, path) }
+	}
 	for {
 		select {
 		case <-ctx.Done():
@@ -248,11 +279,36 @@ func (s *Setup) startInBackground(ctx context.Context) error {
 			return fmt.Errorf("the node has ended (%v); %s tells why", err, path)
 		case <-time.After(pollEvery):
 		}
-		if _, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket()); err == nil {
-			s.addWarning("systemd does not run this node, so it is process %d and logs to %s; "+
-				"make the host run this at boot: altmail serve --config %s",
-				cmd.Process.Pid, path, s.Path)
+		if _, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket()); err != nil {
+			continue
+		}
+		if s.InImage {
+			s.reportStep("the node runs until this command ends, and then needs a container of its own")
 			return nil
 		}
+		s.addWarning("systemd does not run this node, so it is process %d and logs to %s; "+
+			"make the host run this at boot: altmail serve --config %s",
+			cmd.Process.Pid, path, s.Path)
+		return nil
 	}
+}
+
+// Close stops the node if Run has started it in a container, whose end would kill it. Any other node
+// goes on running.
+func (s *Setup) Close() error {
+	if s.stopNode == nil {
+		return nil
+	}
+	return s.stopNode()
+}
+
+// stopProcess stops a node, and waits for its result from ended.
+func stopProcess(node *os.Process, ended <-chan error, logPath string) error {
+	if err := node.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return fmt.Errorf("stop the node: %w", err)
+	}
+	if err := <-ended; err != nil {
+		return fmt.Errorf("the node has ended (%w); %s tells why", err, logPath)
+	}
+	return nil
 }

@@ -191,6 +191,9 @@ func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
 	if s.Packaged && os.Geteuid() != 0 {
 		return false, exit.Errorf(exit.NotAllowed, "run altmail setup as root; altmail demo needs no root")
 	}
+	if err := s.checkMount(filepath.Dir(s.Path)); err != nil {
+		return false, err
+	}
 	s.cfg, err = config.Load(s.Path)
 	if errors.Is(err, os.ErrNotExist) {
 		return true, s.planNewFile(ctx)
@@ -226,6 +229,12 @@ func (s *Setup) planNewFile(ctx context.Context) error {
 	if s.Packaged && runsSystemd() && hiddenDirs.MatchString(c.DataDir) {
 		return exit.Errorf(exit.Usage, "--data-dir: systemd hides %s from the service; type one such as /srv/altmail",
 			c.DataDir)
+	}
+	if s.InImage && c.DataDir != defaultDataDir {
+		return exit.Errorf(exit.Usage, "--data-dir: in a container, mount the directory at %s instead", defaultDataDir)
+	}
+	if err := s.checkMount(c.DataDir); err != nil {
+		return err
 	}
 	c.ManageSieve.Listen = []string{":4190"}
 	c.Web = config.Web{Listen: []string{":443"}, Plain: []string{":80"}}
@@ -442,7 +451,11 @@ func (s *Setup) checkPorts(isNew bool) error {
 		if s.FileOnly || strings.HasPrefix(l.Addr, "unix:") {
 			continue
 		}
-		if err := tryListen(l.Addr); err != nil {
+		err := tryListen(l.Addr)
+		if s.InImage && errors.Is(err, syscall.EACCES) {
+			return exit.Errorf(exit.Config, "%s: %w; start the container with --cap-add net_bind_service", l.Key, err)
+		}
+		if err != nil {
 			advice := "change that in " + s.Path
 			if isNew {
 				advice = "run altmail setup --file-only, change that in " + s.Path + " and run this command again"

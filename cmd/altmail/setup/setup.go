@@ -49,12 +49,14 @@ type Options struct {
 // ErrMember is returned by Setup.Enroll for a node that belongs to a cluster.
 var ErrMember = errors.New("belongs to a node of a cluster already")
 
-// Setup is one run. Set the exported fields and call Run.
+// Setup is one run. Set the exported fields, and call Run and then Close.
 type Setup struct {
 	Options
 	// Path is the node's file. Packaged is set if it is the one that the systemd unit uses.
 	Path     string
 	Packaged bool
+	// InImage is set if Path is the file that the container image uses. Packaged is not set then.
+	InImage bool
 	// Token admits the node with Join. It may be nil for a node that is a member.
 	Token *pki.Token
 	// Password is that of a new postmaster. If it is nil, Run makes one.
@@ -69,6 +71,8 @@ type Setup struct {
 	cfg    *config.Config
 	admin  adminpbconnect.AdminClient
 	result Result
+	// stopNode stops a node that runs only for this setup. It is nil if there is none.
+	stopNode func() error
 }
 
 // Result is what the operator must know afterwards. Fields are only added.
@@ -429,7 +433,7 @@ func (s *Setup) createPostmaster(ctx context.Context, cfg *config.Config) error 
 
 func (s *Setup) createTokens(ctx context.Context, count int) error {
 	flags := "--domain " + s.result.Domain
-	if !s.Packaged {
+	if !s.Packaged && !s.InImage {
 		flags += " --config " + strconv.Quote(s.Path)
 	}
 	for range count {
