@@ -96,6 +96,7 @@ func (c *Cluster) startRelay(n *Node, i int, listen string) (advertise string, e
 		return "", err
 	}
 	c.relays = append(c.relays, r)
+	n.Relay = r
 	return advertise, nil
 }
 

@@ -3,8 +3,6 @@ package lab
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"strconv"
 	"strings"
 )
@@ -24,21 +22,9 @@ func (n *Node) ReadMetric(ctx context.Context, name string) (float64, error) {
 
 // ReadMetrics returns the values of all metrics of the node. A name includes its labels.
 func (n *Node) ReadMetrics(ctx context.Context) (map[string]float64, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://altmail/metrics", nil)
+	b, err := n.readPage(ctx, "/metrics")
 	if err != nil {
 		return nil, err
-	}
-	resp, err := n.makeSocketClient(busyTime).Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return nil, err
-	}
-	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("the metrics of %s: %s", n.Name, resp.Status)
 	}
 	metrics := map[string]float64{}
 	for line := range strings.Lines(string(b)) {

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/disk"
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab/delay"
 	"altmail.se/altmail/bench/lab/process"
 )
 
@@ -37,6 +38,8 @@ type Node struct {
 
 	Host *lan.Host `json:"-"` // set in a simulated network
 	Disk *disk.FS  `json:"-"` // under the data directory, where there is one
+	// Relay is in front of the cluster port, if the nodes are apart on loopback.
+	Relay *delay.Relay `json:"-"`
 
 	advertise string // the address of its relay, for the configuration
 

@@ -1,13 +1,16 @@
 package lab
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
-	"strings"
+	"os"
 	"time"
 )
 
@@ -31,10 +34,17 @@ func (n *Node) makeSocketClient(timeout time.Duration) *http.Client {
 	}
 }
 
-// CallAdmin makes a call of the admin API without arguments, and decodes its JSON into reply. That
-// takes far less CPU time than a command.
-func (n *Node) CallAdmin(ctx context.Context, call string, reply any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://node/altmail.admin.v1.Admin/"+call, strings.NewReader("{}"))
+// CallAdmin makes a call of the admin API with arguments, which may be nil, and decodes its JSON into
+// reply. That takes far less CPU time than a command.
+func (n *Node) CallAdmin(ctx context.Context, call string, arguments map[string]any, reply any) error {
+	if arguments == nil {
+		arguments = map[string]any{}
+	}
+	request, err := json.Marshal(arguments)
+	if err != nil {
+		return err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://node/altmail.admin.v1.Admin/"+call, bytes.NewReader(request))
 	if err != nil {
 		return err
 	}
@@ -45,9 +55,36 @@ func (n *Node) CallAdmin(ctx context.Context, call string, reply any) error {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s at %s: %s", call, n.Name, resp.Status)
+		reason, err := io.ReadAll(resp.Body)
+		return errors.Join(fmt.Errorf("%s at %s: %s: %s", call, n.Name, resp.Status, reason), err)
 	}
 	return json.NewDecoder(resp.Body).Decode(reply)
+}
+
+// SaveProfile writes one of the node's profiles, such as "heap?gc=1", into a file.
+func (n *Node) SaveProfile(ctx context.Context, profile, path string) error {
+	data, err := n.readPage(ctx, "/debug/pprof/"+profile)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, data, 0o600)
+}
+
+// readPage returns the answer to a GET request on the node's admin socket.
+func (n *Node) readPage(ctx context.Context, target string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://node"+target, nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := n.makeSocketClient(busyTime).Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s at %s: %s", target, n.Name, resp.Status)
+	}
+	return io.ReadAll(resp.Body)
 }
 
 // AskSocket sends one request to the node's admin socket and returns its status.

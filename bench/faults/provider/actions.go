@@ -85,7 +85,8 @@ var actions = []action{
 	{"failed card", 2, (*run).failCard, (*account).isRenewing, global},
 	{"second subscription", 1, (*run).subscribeTwice, (*account).canLogIn, 0},
 	brokenWebhook,
-	{"step", 3, (*run).setStep, nil, 0},
+	{"step", 2, (*run).setStep, nil, 0},
+	{"step and pop3", 2, (*run).fetchInStep, (*account).hasMail, destructive},
 	{"token", 1, (*run).replaceToken, nil, global},
 	{"setting", 4, (*run).changeSetting, nil, global},
 	{"pause erasure", 1, (*run).pauseErasure, nil, global},
@@ -103,5 +104,6 @@ var actions = []action{
 	{"replace node", 1, (*run).replaceNode, nil, global | whole},
 	{"backup", 2, (*run).drillBackup, nil, global},
 	{"prune", 1, (*run).pruneBackup, nil, global},
-	{"restore", 5, (*run).restoreCluster, nil, global | whole | quiet | outage},
+	{"restore", 3, (*run).restoreCluster, nil, global | whole | quiet | outage},
+	{"erase and restore", 2, (*run).restoreAfterErasure, (*account).canChange, global | whole | quiet | outage},
 }

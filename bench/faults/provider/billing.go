@@ -164,6 +164,20 @@ func (r *run) setStep(a *account) error {
 	return r.runCommand("account", "set", a.address, "--paid-until", paidUntil.Format(time.DateOnly), "--step", stepNames[step])
 }
 
+// fetchInStep lets a customer use POP3 right after setStep. Few accounts stay long in a step, so the
+// two actions would rarely meet.
+func (r *run) fetchInStep(a *account) error {
+	err := r.setStep(a)
+	if err != nil {
+		return err
+	}
+	err = r.observeAccounts()
+	if err != nil {
+		return err
+	}
+	return r.fetchByPOP3(a)
+}
+
 // replaceToken revokes the billing system's token and gives it a new one.
 func (r *run) replaceToken(*account) error {
 	err := r.runCommand("token", "remove", "billing")

@@ -149,15 +149,24 @@ func (r *run) verifySurvivors() error {
 	return nil
 }
 
-// countBodies returns how many bodies the accounts need at most. Copies of a message share one.
+// countBodies returns how many bodies the accounts need at most. Copies of a message share one within
+// a mail group.
 func (r *run) countBodies() (int, error) {
 	postmaster, err := r.showAccount(&account{address: r.cluster.Account.Address})
 	if err != nil {
 		return 0, err
 	}
 	notices := postmaster.UsedMessages
-	var names []string
+	type body struct {
+		group int
+		name  string
+	}
+	bodies := map[body]bool{}
 	for _, a := range r.listLiving() {
+		shown, err := r.showAccount(a)
+		if err != nil {
+			return 0, err
+		}
 		subjects, err := r.listSubjects(a)
 		if err != nil {
 			return 0, err
@@ -165,12 +174,12 @@ func (r *run) countBodies() (int, error) {
 		for _, subject := range subjects {
 			if isNotice(subject) {
 				notices++
-			} else if !slices.Contains(names, subject) {
-				names = append(names, subject)
+			} else {
+				bodies[body{shown.Group, subject}] = true
 			}
 		}
 	}
-	return notices + len(names), nil
+	return notices + len(bodies), nil
 }
 
 // verifyBucket waits until the cluster and its folder in the bucket hold no body of deleted mail.

@@ -69,6 +69,9 @@ func (r *run) deliverToGroup(a *account) error {
 			return err
 		}
 	}
+	if len(able) > 0 { // an unpaid member gets what another takes
+		able = slices.DeleteFunc(r.listMembers(), (*account).isClosed)
+	}
 	for _, member := range able {
 		if member.quota > 0 {
 			member.addDelivered(name, unknown)

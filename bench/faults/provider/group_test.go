@@ -33,7 +33,7 @@ func TestGroupAddress(t *testing.T) {
 		{name: "restore", play: restoreNewest, kind: global},
 		deliver,
 	}
-	err := playScript(t.Context(), o, func(r *run) error {
+	err := playScript(t.Context(), o, nil, func(r *run) error {
 		for i, step := range script {
 			r.beginStep(i+1, step.name)
 			err := r.playAction(step)

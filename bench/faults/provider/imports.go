@@ -160,10 +160,13 @@ func (r *run) awaitImport(a *account) (job importJob, err error) {
 	return job, err
 }
 
-// recordImport records an import of the old mail and more. After a restore, deleted copies come back.
+// recordImport records an import of the old mail and more. After a restore, a message comes again
+// if its copies are deleted, or in Trash or Junk (docs/import.md).
 func (a *account) recordImport(source []message, o outcome) {
 	for i, old := range source {
-		isCopy := func(m message) bool { return m.name == old.name && !m.isHidden() }
+		isCopy := func(m message) bool {
+			return m.name == old.name && !m.isHidden() && slices.Contains(folders, m.folder)
+		}
 		isSureCopy := func(m message) bool { return isCopy(m) && !m.unsure }
 		switch {
 		case i < len(a.oldMail) && !a.forgotImports, a.countMail(isSureCopy) > 0:

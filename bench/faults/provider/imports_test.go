@@ -23,6 +23,14 @@ func TestImportAcrossRestore(t *testing.T) {
 	)
 }
 
+// After a restore, an import copies again what the customer has put into Trash.
+func TestImportOfTrashedMail(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("port 993 needs root")
+	}
+	playOnFirstAccount(t, (*run).importMail, (*run).deleteByCopy, (*run).restoreLatest, (*run).importMail)
+}
+
 // playOnFirstAccount starts a provider, and plays some steps with its first customer.
 func playOnFirstAccount(t *testing.T, steps ...func(*run, *account) error) {
 	t.Parallel()
@@ -30,7 +38,7 @@ func playOnFirstAccount(t *testing.T, steps ...func(*run, *account) error) {
 	if *trace {
 		o.Progress = t.Output()
 	}
-	err := playScript(t.Context(), o, func(r *run) error {
+	err := playScript(t.Context(), o, nil, func(r *run) error {
 		for i, step := range steps {
 			r.beginStep(i+1, t.Name())
 			err := r.playAction(action{kind: global, play: func(r *run, _ *account) error { return step(r, r.accounts[0]) }})

@@ -50,6 +50,8 @@ func (r *run) startProvider() (err error) {
 		RTT:         lab.RTT{r.RTT},
 		POP3AndWeb:  true,
 		EraseWithin: eraseWithin,
+		// The memtables would take all of a small cache, and thousands of accounts need some.
+		DefaultCache: r.load != nil,
 		Settings: func(string) string {
 			return outbound + resolver + "[inbound]\ntrusted = [\"127.0.0.1\"]\nexempt = [\"127.0.0.1\"]\n"
 		},
@@ -57,6 +59,9 @@ func (r *run) startProvider() (err error) {
 	r.cluster, err = launch.Start(r.ctx)
 	if err != nil {
 		return err
+	}
+	for _, n := range r.cluster.Nodes {
+		r.stalls.addNode(n)
 	}
 	r.serial = len(r.cluster.Nodes)
 	r.node = r.cluster.Nodes[0]
@@ -84,7 +89,7 @@ func (r *run) stopProcesses() error {
 	return errors.Join(errs...)
 }
 
-// checkProcesses returns an error if a node has ended by itself.
+// checkProcesses returns an error if a node has ended by itself, or has stalled.
 func (r *run) checkProcesses() error {
 	for _, n := range r.cluster.Nodes {
 		ended, err := n.Ended()
@@ -92,7 +97,17 @@ func (r *run) checkProcesses() error {
 			return errors.Join(fmt.Errorf("%s has ended by itself:\n%s", n.Name, n.Log(30)), err)
 		}
 	}
-	return nil
+	return r.stalls.checkStalls()
+}
+
+// makeNode configures a node with a new name.
+func (r *run) makeNode() (*lab.Node, error) {
+	n, err := r.cluster.Make(r.ctx, r.makeName("n"), nil)
+	if err != nil {
+		return nil, err
+	}
+	r.stalls.addNode(n)
+	return n, nil
 }
 
 func (r *run) writeFile(name, text string) (string, error) {
@@ -198,13 +213,18 @@ func (r *run) pickVictim() *lab.Node {
 	return pickOne(r, slices.DeleteFunc(slices.Clone(r.cluster.Nodes), func(n *lab.Node) bool { return n == r.spared }))
 }
 
+// pickOtherNode returns a running node other than victim.
+func (r *run) pickOtherNode(victim *lab.Node) *lab.Node {
+	return pickOne(r, slices.DeleteFunc(r.listRunning(), func(n *lab.Node) bool { return n == victim }))
+}
+
 // killNode kills a node while mail arrives. It stays down until an action needs all nodes.
 func (r *run) killNode(a *account) error {
 	victim := r.pickVictim()
 	r.noteStep("%s, with mail for %s at %s", victim.Name, a.customer, r.node.Name)
 	// The run asks a survivor about the answers, even if the mail goes to the victim.
 	receiver := r.node
-	r.node = pickOne(r, slices.DeleteFunc(r.listRunning(), func(n *lab.Node) bool { return n == victim }))
+	r.node = r.pickOtherNode(victim)
 	killed := make(chan error, 1)
 	time.AfterFunc(time.Duration(r.rng.IntN(10_000))*time.Microsecond, func() { killed <- victim.Kill() })
 	return errors.Join(r.deliverThrough(receiver, a), r.deliverThrough(receiver, a), <-killed)
@@ -241,7 +261,7 @@ func (r *run) replaceNode(*account) error {
 // joinNodes adds nodes until there are three. The backup gets a grant with their addresses.
 func (r *run) joinNodes() error {
 	for len(r.cluster.Nodes) < 3 {
-		n, err := r.cluster.Make(r.ctx, r.makeName("n"), nil)
+		n, err := r.makeNode()
 		if err != nil {
 			return err
 		}

@@ -19,6 +19,7 @@ const slack = 3 * time.Minute
 // shownAccount is the API's description of an account.
 type shownAccount struct {
 	Status           string
+	Group            int
 	Addresses        []string
 	PaidUntil        string
 	Step             string

@@ -20,7 +20,7 @@ func TestLawfulRequest(t *testing.T) {
 	if *trace {
 		o.Progress = t.Output()
 	}
-	err := playScript(t.Context(), o, func(r *run) error {
+	err := playScript(t.Context(), o, nil, func(r *run) error {
 		r.beginStep(1, "lawful request")
 		err := r.playAction(action{play: (*run).resistOrder})
 		if err != nil {

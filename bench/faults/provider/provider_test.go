@@ -32,6 +32,8 @@ func playSeed(t *testing.T, bin string, seed uint64) (string, error) {
 	o := Options{Bin: bin, Dir: dir, Seed: seed, Steps: *steps, Progress: io.Discard}
 	if testing.Short() {
 		o.Steps /= 3
+	} else {
+		o.MaxStall = MaxStall
 	}
 	if *trace {
 		o.Progress = t.Output()

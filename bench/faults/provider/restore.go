@@ -161,6 +161,26 @@ func (r *run) pickRestorePoint() restorePoint {
 	return pickOne(r, b.moments)
 }
 
+// restoreAfterErasure makes a moment that is hard to restore, and then calls restoreCluster. That moment
+// has a message that is in no snapshot, and a token that is revoked later.
+func (r *run) restoreAfterErasure(a *account) error {
+	r.noteEvent(a, "gets mail and is to be erased")
+	for _, prepare := range []func(*account) error{r.pullBackup, r.deliverMail} {
+		err := prepare(a)
+		if err != nil {
+			return err
+		}
+	}
+	r.saveMoment()
+	for _, destroy := range []func(*account) error{r.replaceToken, r.eraseAccount} {
+		err := destroy(a)
+		if err != nil {
+			return err
+		}
+	}
+	return r.restoreCluster(nil)
+}
+
 // restoreCluster loses all nodes, and builds a new cluster from the backup.
 func (r *run) restoreCluster(*account) error {
 	err := r.pullBackup(nil)
@@ -241,7 +261,7 @@ func (r *run) restoreFirstNode(point restorePoint) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	r.node, err = r.cluster.Make(r.ctx, r.makeName("n"), nil)
+	r.node, err = r.makeNode()
 	if err != nil {
 		return "", err
 	}

@@ -33,6 +33,8 @@ type Options struct {
 	Steps int
 	// RTT is the round trip time between any two nodes.
 	RTT time.Duration
+	// MaxStall, if set, is how long a node that is behind may apply nothing.
+	MaxStall time.Duration
 	// Progress gets a line for each step.
 	Progress io.Writer
 }
@@ -95,6 +97,7 @@ type run struct {
 	webhookBroken bool
 	resolver      resolver
 	backups       backups
+	stalls        stallWatch
 
 	load   Load      // nil except in a soak test
 	spared *lab.Node // if set, no action ends this node
@@ -104,14 +107,20 @@ type run struct {
 
 // Play plays one seed. It returns a *Failure if the cluster breaks a rule.
 func Play(ctx context.Context, o Options) error {
-	return playScript(ctx, o, (*run).playSteps)
+	return playScript(ctx, o, nil, (*run).playSteps)
 }
 
-// playScript starts a provider, and calls script for its steps.
-func playScript(ctx context.Context, o Options, script func(*run) error) (err error) {
-	r := &run{Options: o, ctx: ctx, began: time.Now(), texts: map[string][]byte{}, web: newWebClient()}
+// playScript starts a provider, and calls script for its steps. load may be nil.
+func playScript(ctx context.Context, o Options, load Load, script func(*run) error) (err error) {
+	r := &run{Options: o, ctx: ctx, load: load, began: time.Now(), texts: map[string][]byte{}, web: newWebClient()}
 	r.payers = map[string]*payer{}
 	defer func() { err = errors.Join(err, r.stopProcesses()) }()
+	if o.MaxStall > 0 {
+		watching, stop := context.WithCancel(ctx)
+		defer stop()
+		r.stalls.limit = o.MaxStall
+		go r.stalls.watchNodes(watching)
+	}
 	r.beginStep(0, "start")
 	err = r.startProvider()
 	if err != nil {

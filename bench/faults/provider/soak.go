@@ -19,6 +19,8 @@ type Load interface {
 	// UseNodes gives the users the running nodes, and names the one that is spared, if there is
 	// one. It returns an error if a user has seen a broken rule.
 	UseNodes(running []*lab.Node, spared *lab.Node) error
+	// AwaitDelivery waits until a node accepts a message.
+	AwaitDelivery(n *lab.Node) error
 	// Pause stops the users, calls action, and lets the users continue.
 	Pause(action func() error) error
 	// Finish stops the users, verifies their mail and erases their accounts.
@@ -28,14 +30,11 @@ type Load interface {
 // Soak plays steps under a load until the duration has passed, and ignores o.Steps. It returns how
 // often it played each action, and a *Failure if the cluster breaks a rule.
 //
-// A restart would hide a leak. So one node is spared in the second half: the faults hit only the
-// other two.
+// A restart would hide a leak. So one node is spared in the second half: it can fall sick, but only
+// the other two are killed.
 func Soak(ctx context.Context, o Options, duration time.Duration, load Load) (map[string]int, error) {
 	played := map[string]int{}
-	err := playScript(ctx, o, func(r *run) error {
-		r.load = load
-		return r.playSoak(duration, played)
-	})
+	err := playScript(ctx, o, load, func(r *run) error { return r.playSoak(duration, played) })
 	return played, err
 }
 
@@ -44,7 +43,7 @@ func (r *run) playSoak(duration time.Duration, played map[string]int) error {
 	if err != nil {
 		return err
 	}
-	choices := listChoices(r.rng)
+	choices := append(listChoices(r.rng), slices.Repeat([]action{sickNode}, sickNode.weight)...)
 	pace := time.NewTicker(stepInterval)
 	defer pace.Stop()
 	number := 1
@@ -54,6 +53,9 @@ func (r *run) playSoak(duration time.Duration, played map[string]int) error {
 			choices = slices.DeleteFunc(choices, func(a action) bool { return a.kind&outage != 0 })
 		}
 		chosen := r.chooseAction(number, choices)
+		if number == 1 {
+			chosen = sickNode // so that the shortest test has one
+		}
 		err = r.playStepUnderLoad(number, chosen)
 		if err != nil {
 			return err

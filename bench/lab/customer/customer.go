@@ -181,7 +181,7 @@ func (c *Customer) Create(ctx context.Context, n Node) error {
 	v.runCommand("account", "set", c.Address, "--step", "reminder")
 	v.sendBroadcast()
 
-	mail := []byte("Subject: " + c.Text + "\r\n\r\n" + c.Text + "\r\n")
+	mail := []byte("From: " + c.Sender + "@example.net\r\nSubject: " + c.Text + "\r\n\r\n" + c.Text + "\r\n")
 	v.tryStep("delivery", func() (string, error) {
 		return "", client.Deliver(n.SMTP, false, c.Sender+"@example.net", []string{c.Alias}, mail, answerTime)[0].Err
 	})

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,6 +22,8 @@ const (
 // Relay forwards the connections to one address with a delay.
 type Relay struct {
 	Addr string // host:port at which it listens
+
+	extra atomic.Int64 // see SetExtraRTT
 
 	stop context.CancelFunc
 	wg   sync.WaitGroup
@@ -52,7 +55,7 @@ func Listen(addr, target string, rtt func(net.Conn) (time.Duration, error)) (*Re
 				}
 				return
 			}
-			r.wg.Go(func() { r.recordError(serveCaller(ctx, caller, target, rtt)) })
+			r.wg.Go(func() { r.recordError(r.serveCaller(ctx, caller, target, rtt)) })
 		}
 	})
 	return r, nil
@@ -61,6 +64,11 @@ func Listen(addr, target string, rtt func(net.Conn) (time.Duration, error)) (*Re
 // Fixed returns an argument for Listen that gives every connection the same round trip.
 func Fixed(rtt time.Duration) func(net.Conn) (time.Duration, error) {
 	return func(net.Conn) (time.Duration, error) { return rtt, nil }
+}
+
+// SetExtraRTT lengthens the round trip of all connections, also of open ones, until the next call.
+func (r *Relay) SetExtraRTT(rtt time.Duration) {
+	r.extra.Store(int64(rtt))
 }
 
 // Close ends all connections. It returns the first failure of the relay itself, such as
@@ -77,7 +85,7 @@ func (r *Relay) recordError(err error) {
 	}
 }
 
-func serveCaller(ctx context.Context, caller net.Conn, target string, rttOf func(net.Conn) (time.Duration, error)) error {
+func (r *Relay) serveCaller(ctx context.Context, caller net.Conn, target string, rttOf func(net.Conn) (time.Duration, error)) error {
 	defer caller.Close()
 	accepted := time.Now()
 	rtt, err := rttOf(caller)
@@ -85,7 +93,7 @@ func serveCaller(ctx context.Context, caller net.Conn, target string, rttOf func
 		return err
 	}
 	dial := func() (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", target) }
-	return link{accepted, rtt, newPreciseTimer}.connect(ctx, caller, dial)
+	return link{accepted, rtt, &r.extra, newPreciseTimer}.connect(ctx, caller, dial)
 }
 
 // timer waits for points in time. One goroutine uses it at a time.
@@ -108,6 +116,7 @@ func (runtimeTimer) sleepUntil(t time.Time) error {
 type link struct {
 	accepted time.Time
 	rtt      time.Duration
+	extra    *atomic.Int64 // nanoseconds that are added to rtt for now
 	newTimer func() (timer, error)
 }
 
@@ -172,7 +181,7 @@ func (l link) copyDelayed(dst, src net.Conn, t timer, open time.Time) (err error
 		if c.read.Before(open) {
 			c.read = open
 		}
-		err = t.sleepUntil(c.read.Add(l.rtt / 2))
+		err = t.sleepUntil(c.read.Add((l.rtt + time.Duration(l.extra.Load())) / 2))
 		if err != nil || !writeChunk(dst, c.data) {
 			broken = true
 			src.Close()

@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,7 +21,7 @@ func TestDelay(t *testing.T) {
 		client, caller := net.Pipe()
 		target, server := net.Pipe()
 		start := time.Now()
-		l := link{start, 20 * time.Millisecond, func() (timer, error) { return runtimeTimer{}, nil }}
+		l := link{start, 20 * time.Millisecond, new(atomic.Int64), func() (timer, error) { return runtimeTimer{}, nil }}
 		done := make(chan error)
 		go func() { done <- l.connect(t.Context(), caller, func() (net.Conn, error) { return target, nil }) }()
 		send := func(c net.Conn, text string) {

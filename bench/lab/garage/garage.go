@@ -56,6 +56,9 @@ type Options struct {
 	// NoSync lets Garage answer before it has synced, which makes uploads several times
 	// faster. Objects still survive a killed process.
 	NoSync bool
+	// Endpoint, if set, is the IP:port of the first node's S3 API, for clients in other network
+	// namespaces. Default: a free port on loopback.
+	Endpoint string
 }
 
 // Cluster is a running Garage cluster with one bucket. By default it syncs data and
@@ -125,6 +128,7 @@ func (c *Cluster) configureNodes(o Options) error {
 	if err != nil {
 		return err
 	}
+	addrs[0] = cmp.Or(o.Endpoint, addrs[0])
 	rpcSecret := randomHex(32)
 	accessKey := "GK" + randomHex(12)
 	secretKey := randomHex(32)
@@ -190,7 +194,7 @@ func (c *Cluster) formCluster(ctx context.Context) error {
 			return err
 		}
 	}
-	// Garage takes the key only as an argument. It is random and works only on loopback.
+	// Garage takes the key only as an argument. It is random and opens only this store.
 	if err := c.Nodes[0].runSteps(ctx, [][]string{
 		{"key", "import", "--yes", c.AccessKey, c.SecretKey},
 		{"bucket", "create", s3.Bucket},

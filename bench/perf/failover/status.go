@@ -26,7 +26,7 @@ type status struct {
 
 func readStatus(ctx context.Context, n *lab.Node) (*status, error) {
 	var s status
-	return &s, n.CallAdmin(ctx, "ClusterStatus", &s)
+	return &s, n.CallAdmin(ctx, "ClusterStatus", nil, &s)
 }
 
 // findLeader returns the name of a group's leader, or "" if it has none.

@@ -98,7 +98,7 @@ func (s *survey) joinNode(ctx context.Context) error {
 	}
 	err = s.waitFor(ctx, n.Name+" to be complete", 200*time.Millisecond, func() (bool, error) {
 		var status lab.Status
-		if err := n.CallAdmin(ctx, "ClusterStatus", &status); err != nil {
+		if err := n.CallAdmin(ctx, "ClusterStatus", nil, &status); err != nil {
 			return false, err
 		}
 		isComplete := status.Healthy && len(status.Nodes) == len(s.cluster.Nodes)

@@ -10,25 +10,29 @@ import (
 	"strings"
 
 	"altmail.se/altmail/bench/perf/report"
+	"altmail.se/altmail/cluster/ram"
 )
 
 const (
 	// mostGrowth is the factor by which the spared node's use of a resource may rise from the second
-	// quarter of its time to the last. The first quarter fills the caches.
+	// quarter of its time to the last. The first quarter lets a node settle that has just started.
 	mostGrowth = 1.25
 	// leastMinutes is the length of the shortest test whose growth is judged. In a shorter one, the
-	// mailboxes and caches are still filling.
-	leastMinutes = 60
+	// mailboxes are still filling.
+	leastMinutes = 30
 )
 
-// boundedResources must level off under a steady load.
-var boundedResources = []string{memory, heap, goroutines, descriptors, overhead}
+// boundedResources must level off under a steady load. The caches may fill at any time, so they are
+// only held to their bounds.
+var boundedResources = []string{heap, outsideHeap, goroutines, descriptors, overhead}
 
 // Result is what a soak test has done and measured.
 type Result struct {
 	Seed  uint64 `json:"seed"`
 	Users int    `json:"users"`
-	RTT   string `json:"rtt"`
+	// Dormant is the number of accounts that were rarely used.
+	Dormant int    `json:"dormant"`
+	RTT     string `json:"rtt"`
 	// Actions counts the steps of the provider run, and Done the users' successful operations, by name.
 	Actions map[string]int `json:"actions"`
 	Done    map[string]int `json:"done"`
@@ -46,18 +50,46 @@ func (r *Result) countMinutes() float64 {
 	return r.Samples[len(r.Samples)-1].Minute
 }
 
-// listQuarters returns the spared node's median use of a resource in each quarter of its time, or
-// nil if there are too few samples.
+// listQuarters returns the spared node's use of a resource in each quarter of its time, or nil if
+// there are too few samples. It takes the lower quartile: work in progress adds to some samples, but
+// a leak to all.
 func (r *Result) listQuarters(resource string) []float64 {
 	values := r.traceSpared(resource).Y
 	if len(values) < 4 {
 		return nil
 	}
-	var medians []float64
+	var levels []float64
 	for i := range 4 {
-		medians = append(medians, findPercentile(values[i*len(values)/4:(i+1)*len(values)/4], 50))
+		levels = append(levels, findPercentile(values[i*len(values)/4:(i+1)*len(values)/4], 25))
 	}
-	return medians
+	return levels
+}
+
+// findPeaks returns each cache of any node at the time when it was fullest, by its name.
+func (r *Result) findPeaks() map[string]ram.Cache {
+	measureFill := func(c ram.Cache) float64 { return float64(c.Used) / float64(max(c.Limit, 1)) }
+	peaks := map[string]ram.Cache{}
+	for _, s := range r.Samples {
+		for _, node := range s.Caches {
+			for name, cache := range node {
+				if measureFill(cache) >= measureFill(peaks[name]) {
+					peaks[name] = cache
+				}
+			}
+		}
+	}
+	return peaks
+}
+
+// checkCaches returns an error for each cache that was ever above its bound.
+func (r *Result) checkCaches() error {
+	var errs []error
+	for name, peak := range r.findPeaks() {
+		if peak.Used > peak.Limit {
+			errs = append(errs, fmt.Errorf("the cache %s had %d bytes, but its bound is %d", name, peak.Used, peak.Limit))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // checkGrowth returns an error for each resource that did not level off, or one error if the
@@ -117,7 +149,7 @@ func (r *Result) listPanels() []report.Panel {
 			panels = append(panels, report.Panel{Title: title, X: "minutes", OverTime: true, LogY: logY, Lines: lines})
 		}
 	}
-	for _, resource := range []string{memory, heap, goroutines, descriptors, disk, overhead} {
+	for _, resource := range []string{memory, caches, heap, outsideHeap, goroutines, descriptors, disk, overhead} {
 		addPanel(resource, false, r.traceHighest(resource), r.traceSpared(resource))
 	}
 	for _, name := range []string{opDeliver, opStore, opFetch} {
@@ -131,18 +163,24 @@ func (r *Result) listPanels() []report.Panel {
 	return panels
 }
 
-// Text writes, as Markdown, the counts and a table of the spared node's resources.
+// Text writes, as Markdown, the counts and tables of the spared node's resources and of the caches.
 func (r *Result) Text(w io.Writer) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%.0f minutes with seed %d, %d users, and nodes %s apart.\n\n", r.countMinutes(), r.Seed, r.Users, r.RTT)
+	fmt.Fprintf(&b, "%.0f minutes with seed %d, %d busy users, %d dormant accounts, and nodes %s apart.\n\n",
+		r.countMinutes(), r.Seed, r.Users, r.Dormant, r.RTT)
 	fmt.Fprintf(&b, "- Operations: %s.\n", formatCounts(r.Done))
 	fmt.Fprintf(&b, "- Temporary errors: %d. Returned messages: %d.\n", r.Failed, r.Returned)
 	fmt.Fprintf(&b, "- Actions: %s.\n\n", formatCounts(r.Actions))
-	b.WriteString("| median at the spared node | first quarter | second | third | last |\n|---|---:|---:|---:|---:|\n")
-	for _, resource := range boundedResources {
+	b.WriteString("| lower quartile at the spared node | first quarter | second | third | last |\n|---|---:|---:|---:|---:|\n")
+	for _, resource := range slices.Concat(boundedResources, []string{caches, memory}) {
 		if q := r.listQuarters(resource); q != nil {
 			fmt.Fprintf(&b, "| %s | %.0f | %.0f | %.0f | %.0f |\n", resource, q[0], q[1], q[2], q[3])
 		}
+	}
+	b.WriteString("\n| cache | fullest at any node, MB | bound, MB |\n|---|---:|---:|\n")
+	peaks := r.findPeaks()
+	for _, name := range slices.Sorted(maps.Keys(peaks)) {
+		fmt.Fprintf(&b, "| %s | %.1f | %.1f |\n", name, float64(peaks[name].Used)/1e6, float64(peaks[name].Limit)/1e6)
 	}
 	if r.countMinutes() < leastMinutes {
 		fmt.Fprintf(&b, "\nGrowth was not judged, because that needs %d minutes.\n", leastMinutes)

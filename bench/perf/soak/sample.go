@@ -1,19 +1,25 @@
 package soak
 
 import (
-	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/cluster/ram"
 )
 
 // The resources of a node, with their units.
 const (
-	memory      = "resident memory, MB"
-	heap        = "heap in use, MB"
+	memory = "resident memory, MB"
+	caches = "caches, MB"
+	// heap is what survives a collection, so it does not depend on when the last one was.
+	heap = "live heap without caches, MB"
+	// outsideHeap has the stacks, the program and the mapped files.
+	outsideHeap = "resident memory outside the heap, MB"
 	goroutines  = "goroutines"
 	descriptors = "file descriptors"
 	disk        = "disk, MB"
@@ -28,6 +34,8 @@ type Sample struct {
 	Minute float64 `json:"minute"`
 	// Nodes has each node's use of each resource. A node that did not answer is missing.
 	Nodes map[string]map[string]float64 `json:"nodes"`
+	// Caches has the bytes of each node's caches, by their names.
+	Caches map[string]map[string]ram.Cache `json:"caches"`
 	// Spared is the name of the node that no fault ends any more, or empty.
 	Spared string `json:"spared"`
 	// Median and P99 are the milliseconds of the successful operations, by their name.
@@ -52,12 +60,10 @@ func (t *test) takeSamples() {
 		s, nodes := t.collectOperations()
 		s.Minute = time.Since(began).Minutes()
 		for _, n := range nodes {
-			usage, err := measureNode(t.ctx, n)
-			if err != nil {
+			// The list is that of the last step, and the current one may have killed a node.
+			if err := t.measureNode(&s, n); err != nil && n.Up() {
 				fmt.Fprintf(t.Progress, "no sample of %s: %v\n", n.Name, err)
-				continue
 			}
-			s.Nodes[n.Name] = usage
 		}
 		t.result.Samples = append(t.result.Samples, s)
 	}
@@ -69,6 +75,7 @@ func (t *test) collectOperations() (Sample, []*lab.Node) {
 	defer t.mu.Unlock()
 	s := Sample{
 		Nodes:  map[string]map[string]float64{},
+		Caches: map[string]map[string]ram.Cache{},
 		Median: map[string]float64{},
 		P99:    map[string]float64{},
 		Failed: t.failed,
@@ -91,22 +98,54 @@ func findPercentile(values []float64, percent int) float64 {
 	return slices.Sorted(slices.Values(values))[len(values)*percent/100]
 }
 
-func measureNode(ctx context.Context, n *lab.Node) (map[string]float64, error) {
-	metrics, err := n.ReadMetrics(ctx)
+// measureNode adds a node to a sample. It leaves a heap profile beside the node's log.
+func (t *test) measureNode(s *Sample, n *lab.Node) error {
+	profile := filepath.Join(filepath.Dir(n.Config), fmt.Sprintf("heap-minute-%03.0f.pprof", s.Minute))
+	// Each profile begins with a collection. It takes two to empty a sync.Pool.
+	for range 2 {
+		if err := n.SaveProfile(t.ctx, "heap?gc=1", profile); err != nil {
+			return err
+		}
+	}
+	metrics, err := n.ReadMetrics(t.ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	allocated, _, _, err := load.DiskUse([]string{n.DataDir})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return map[string]float64{
-		memory:      metrics["process_resident_memory_bytes"] / 1e6,
-		heap:        metrics["go_memstats_heap_inuse_bytes"] / 1e6,
+	s.Caches[n.Name] = findCaches(metrics)
+	cached := 0.0
+	for _, cache := range s.Caches[n.Name] {
+		cached += float64(cache.Used)
+	}
+	resident := metrics["process_resident_memory_bytes"]
+	residentHeap := metrics["go_memstats_heap_sys_bytes"] - metrics["go_memstats_heap_released_bytes"]
+	s.Nodes[n.Name] = map[string]float64{
+		memory:      resident / 1e6,
+		caches:      cached / 1e6,
+		heap:        (metrics["go_gc_heap_live_bytes"] - cached) / 1e6,
+		outsideHeap: (resident - residentHeap) / 1e6,
 		goroutines:  metrics["go_goroutines"],
 		descriptors: metrics["process_open_fds"],
 		cpuTime:     metrics["process_cpu_seconds_total"],
 		disk:        float64(allocated) / 1e6,
 		overhead:    (float64(allocated) - metrics["altmail_body_live_bytes"]) / 1e6,
-	}, nil
+	}
+	return nil
+}
+
+// findCaches returns the caches that a node's metrics report, by their names.
+func findCaches(metrics map[string]float64) map[string]ram.Cache {
+	found := map[string]ram.Cache{}
+	for metric, used := range metrics {
+		labels, ok := strings.CutPrefix(metric, "altmail_cache_bytes")
+		if !ok {
+			continue
+		}
+		name := strings.TrimSuffix(strings.TrimPrefix(labels, `{cache="`), `"}`)
+		found[name] = ram.Cache{Used: int64(used), Limit: int64(metrics["altmail_cache_limit_bytes"+labels])}
+	}
+	return found
 }

@@ -1,6 +1,7 @@
 // Package soak runs three distant nodes for hours, under a steady load and with the actions and
-// faults of the provider run. It checks that no acknowledged mail is lost, and that a node's use of
-// memory, goroutines, descriptors and disk levels off. See bench/README.md.
+// faults of the provider run. It checks that no acknowledged mail is lost, that each cache keeps its
+// bound, and that a node's other use of memory, goroutines, descriptors and disk levels off. See
+// bench/README.md.
 package soak
 
 import (
@@ -30,7 +31,8 @@ const (
 type Options struct {
 	provider.Options
 	Duration time.Duration
-	Users    int
+	// Users are always busy. The Dormant accounts get mail and log in only a few times.
+	Users, Dormant int
 }
 
 // Run runs a soak test. It returns what it has measured also if a rule was broken.
@@ -45,7 +47,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		relay:     relay,
 		stopped:   make(chan struct{}),
 		latencies: map[string][]float64{},
-		result:    &Result{Seed: o.Seed, Users: o.Users, RTT: o.RTT.String(), Done: map[string]int{}},
+		result:    &Result{Seed: o.Seed, Users: o.Users, Dormant: o.Dormant, RTT: o.RTT.String(), Done: map[string]int{}},
 	}
 	t.stopUsers = sync.OnceFunc(func() {
 		close(t.stopped)
@@ -53,7 +55,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	})
 	t.result.Actions, err = provider.Soak(ctx, o.Options, o.Duration, t)
 	t.stopUsers()
-	return t.result, errors.Join(err, relay.server.Close(), t.result.checkGrowth())
+	return t.result, errors.Join(err, relay.server.Close(), t.result.checkCaches(), t.result.checkGrowth())
 }
 
 // test is a running soak test. It implements provider.Load.
@@ -61,7 +63,10 @@ type test struct {
 	Options
 	ctx   context.Context
 	relay *smarthost
-	users []*user
+
+	users, dormant []*user
+	// witness gets the mail that shows whether a node accepts any. Only the provider run uses it.
+	witness *user
 
 	workers   sync.WaitGroup // the users and the sampler
 	stopped   chan struct{}
@@ -92,15 +97,23 @@ func (t *test) Start(c *lab.Cluster) error {
 		}
 	}
 	for i := range t.Users {
-		u := newUser(t, i)
-		err := c.AddAccount(t.ctx, c.Nodes[0], u.Account)
-		if err != nil {
-			return err
-		}
-		t.users = append(t.users, u)
+		t.users = append(t.users, newUser(t, i))
+	}
+	t.witness = newUser(t, t.Users+t.Dormant)
+	// No dormant account exists yet.
+	err := forEachUser(t.listAccounts(), func(u *user) error { return c.AddAccount(t.ctx, c.Nodes[0], u.Account) })
+	if err != nil {
+		return err
+	}
+	err = t.addDormantUsers(c.Nodes[0])
+	if err != nil {
+		return err
 	}
 	for _, u := range t.users {
 		t.workers.Go(u.useMail)
+	}
+	for first := range min(visitors, t.Dormant) {
+		t.workers.Go(func() { t.visitDormantUsers(first) })
 	}
 	t.workers.Go(t.takeSamples)
 	return t.awaitFirstDelivery()
@@ -120,6 +133,15 @@ func (t *test) awaitFirstDelivery() error {
 		return fmt.Errorf("waiting for the first delivery: %w", err)
 	}
 	return nil
+}
+
+func (t *test) listAccounts() []*user {
+	return slices.Concat(t.users, t.dormant, []*user{t.witness})
+}
+
+// AwaitDelivery implements provider.Load.
+func (t *test) AwaitDelivery(n *lab.Node) error {
+	return t.repeatCheck(t.witness, func(u *user) error { return u.receiveMailAt(n) })
 }
 
 // UseNodes implements provider.Load.
@@ -159,33 +181,28 @@ func (t *test) Finish(c *lab.Cluster) error {
 			return fmt.Errorf("at %s: %w", n.Name, err)
 		}
 	}
-	for _, u := range t.users {
-		_, err = c.Pipe(t.ctx, c.Nodes[0], "", "account", "close", u.Address, "--now", "--yes")
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return forEachUser(t.listAccounts(), func(u *user) error {
+		return c.Nodes[0].CallAdmin(t.ctx, "CloseAccount", map[string]any{"address": u.Address, "now": true}, &struct{}{})
+	})
 }
 
-// checkUsers runs a check for each stopped user. It repeats the check after a temporary error, and
-// while mail is on its way.
+// checkUsers runs a check for each stopped user.
 func (t *test) checkUsers(check func(*user) error) error {
-	for _, u := range t.users {
-		ctx, cancel := context.WithTimeout(t.ctx, drainTime)
-		var last error
-		err := process.Poll(ctx, 250*time.Millisecond, func() (bool, error) {
-			u.closeIMAP()
-			last = check(u)
-			return !client.IsTemporary(last) && !errors.Is(last, errNotArrived), nil
-		})
-		cancel()
+	return forEachUser(t.listAccounts(), func(u *user) error { return t.repeatCheck(u, check) })
+}
+
+// repeatCheck repeats a check after a temporary error, and while mail is on its way.
+func (t *test) repeatCheck(u *user, check func(*user) error) error {
+	ctx, cancel := context.WithTimeout(t.ctx, drainTime)
+	defer cancel()
+	defer u.closeIMAP()
+	var last error
+	err := process.Poll(ctx, 250*time.Millisecond, func() (bool, error) {
 		u.closeIMAP()
-		if err != nil || last != nil {
-			return fmt.Errorf("%s: %w", u.Address, errors.Join(last, err))
-		}
-	}
-	return nil
+		last = check(u)
+		return !client.IsTemporary(last) && !errors.Is(last, errNotArrived), nil
+	})
+	return errors.Join(last, err)
 }
 
 // pickNode returns one of the nodes that ran after the last step.

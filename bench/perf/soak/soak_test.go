@@ -10,7 +10,32 @@ import (
 
 	"altmail.se/altmail/bench/faults/provider"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/ram"
 )
+
+func makeProviderOptions(t *testing.T, bin string) provider.Options {
+	return provider.Options{Bin: bin, Dir: t.TempDir(), Seed: 1, RTT: 20 * time.Millisecond, Progress: t.Output()}
+}
+
+// TestSeededLeak runs the shortest test that is judged, with a program that leaks memory.
+func TestSeededLeak(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes over half an hour; see .ci/long leak")
+	}
+	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "leak_commands", "faults")
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := Options{Options: makeProviderOptions(t, bin), Duration: (leastMinutes + 1) * time.Minute, Users: 20, Dormant: 750}
+	r, err := Run(t.Context(), o)
+	if !strings.Contains(fmt.Sprint(err), heap+": grew") {
+		t.Fatalf("the leak was not found; the error is %v", err)
+	}
+	t.Log(err)
+	if err := r.Text(t.Output()); err != nil {
+		t.Error(err)
+	}
+}
 
 // TestSoak runs a short soak test, and checks that it measured every resource.
 func TestSoak(t *testing.T) {
@@ -18,12 +43,11 @@ func TestSoak(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := provider.Options{Bin: bin, Dir: t.TempDir(), Seed: 1, RTT: 20 * time.Millisecond, Progress: t.Output()}
-	r, err := Run(t.Context(), Options{Options: o, Duration: 20 * time.Second, Users: 4})
+	r, err := Run(t.Context(), Options{Options: makeProviderOptions(t, bin), Duration: 30 * time.Second, Users: 4, Dormant: 8})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, resource := range append([]string{cpuTime}, boundedResources...) {
+	for _, resource := range append([]string{cpuTime, caches}, boundedResources...) {
 		if values := r.traceHighest(resource).Y; len(values) == 0 || values[0] <= 0 {
 			t.Errorf("%s: the samples are %v", resource, values)
 		}
@@ -57,10 +81,26 @@ func TestGrowth(t *testing.T) {
 	} {
 		var r Result
 		for minute := 0.0; minute < 60; minute++ {
-			usage := map[string]float64{memory: 200, heap: 100, descriptors: 80, overhead: 90, goroutines: countGoroutines(minute)}
+			usage := map[string]float64{outsideHeap: 60, heap: 100, caches: 9 * minute, descriptors: 80, overhead: 90, goroutines: countGoroutines(minute)}
 			r.Samples = append(r.Samples, Sample{Minute: 60 + minute, Spared: "n", Nodes: map[string]map[string]float64{"n": usage}})
 		}
 		if got := fmt.Sprint(r.checkGrowth()); !strings.HasPrefix(got, want) {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+func TestCacheAboveItsBoundFails(t *testing.T) {
+	for used, want := range map[float64]string{100: "<nil>", 101: "the cache bucket had 101 bytes, but its bound is 100"} {
+		var r Result
+		for _, bytes := range []float64{5, used, 0} {
+			found := findCaches(map[string]float64{
+				`altmail_cache_bytes{cache="bucket"}`:       bytes,
+				`altmail_cache_limit_bytes{cache="bucket"}`: 100,
+			})
+			r.Samples = append(r.Samples, Sample{Caches: map[string]map[string]ram.Cache{"n": found}})
+		}
+		if got := fmt.Sprint(r.checkCaches()); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}

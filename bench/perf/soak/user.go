@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// keptMessages is how many messages a user keeps, so that the stored mail stops growing.
+	// keptMessages is how many messages a busy user keeps, so that the stored mail stops growing.
 	keptMessages = 100
 	// thinkTime is the mean pause between two operations of a user.
 	thinkTime = 500 * time.Millisecond
@@ -66,6 +66,7 @@ type user struct {
 	test   *test
 	rng    *rand.Rand
 	imap   *client.IMAP // nil while the user is logged out
+	keeps  int          // messages
 	ledger ledger
 	listed []message // the messages of the last listing that must still exist
 	sent   []string  // acknowledged mail for the outside, until verifySent has found it
@@ -79,6 +80,7 @@ func newUser(t *test, number int) *user {
 		},
 		test:   t,
 		rng:    rand.New(rand.NewPCG(t.Seed, uint64(number))),
+		keeps:  keptMessages,
 		ledger: ledger{},
 	}
 }
@@ -172,8 +174,12 @@ func (u *user) pickMessage() message {
 }
 
 func (u *user) receiveMail() error {
+	return u.receiveMailAt(u.test.pickNode(u.rng))
+}
+
+func (u *user) receiveMailAt(n *lab.Node) error {
 	name, raw := u.composeMail()
-	answer := client.Deliver(u.test.pickNode(u.rng).SMTP, false, correspondent, []string{u.Address}, raw, patience)[0]
+	answer := client.Deliver(n.SMTP, false, correspondent, []string{u.Address}, raw, patience)[0]
 	if !answer.Refused {
 		u.ledger[name] = answer.Done
 	}
@@ -228,10 +234,10 @@ func (u *user) awaitNews() error {
 // expungeOldMail verifies and expunges all but the newest messages.
 func (u *user) expungeOldMail() error {
 	all, err := u.listMail()
-	if err != nil || len(all) <= keptMessages {
+	if err != nil || len(all) <= u.keeps {
 		return err
 	}
-	old := all[:len(all)-keptMessages]
+	old := all[:len(all)-u.keeps]
 	var uids []string
 	for _, m := range old {
 		uids = append(uids, fmt.Sprint(m.uid))
