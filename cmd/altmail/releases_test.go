@@ -11,10 +11,12 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server"
 )
@@ -45,7 +47,16 @@ func TestReadReleases(t *testing.T) {
 			testscript.Run(t, testscript.Params{
 				Files: []string{filepath.Join(releasesDir, "read.txtar")},
 				Cmds:  commands,
-				Setup: func(env *testscript.Env) error { return unpackRelease(archive, env.WorkDir) },
+				Condition: func(name string) (bool, error) {
+					if name == "level2" {
+						return filepath.Base(archive) != "0.1.0.zip", nil
+					}
+					return checkCondition(name)
+				},
+				Setup: func(env *testscript.Env) error {
+					provideNameServer(t, env)
+					return unpackRelease(archive, env.WorkDir)
+				},
 			})
 		})
 	}
@@ -88,14 +99,27 @@ func TestWriteRelease(t *testing.T) {
 	}
 	commands := listScriptCommands()
 	commands["archive"] = cmdArchive
+	commands["expunge"] = cmdExpunge
 	testscript.Run(t, testscript.Params{
 		Files: []string{filepath.Join(releasesDir, "write.txtar")},
 		Cmds:  commands,
 		Setup: func(env *testscript.Env) error {
+			provideNameServer(t, env)
 			env.Setenv("RECIPIENT", identity.Recipient().String())
 			return os.WriteFile(filepath.Join(env.WorkDir, "release", "identity"), []byte(identity.String()+"\n"), 0o600)
 		},
 	})
+}
+
+// cmdExpunge deletes all mail in an account's INBOX, with the password in the file pw: expunge NAME ADDRESS.
+func cmdExpunge(ts *testscript.TestScript, _ bool, args []string) {
+	c, err := client.DialIMAP(plain(ts, args[0], "imap"), args[1], strings.TrimSpace(ts.ReadFile("pw")), time.Minute)
+	ts.Check(err)
+	defer c.Close()
+	for _, command := range []string{"SELECT INBOX", `STORE 1:* +FLAGS (\Deleted)`, "EXPUNGE"} {
+		_, err := c.Do(command)
+		ts.Check(err)
+	}
 }
 
 // cmdArchive packs a directory as the test data of this version: archive DIR.
