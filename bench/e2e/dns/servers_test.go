@@ -64,8 +64,13 @@ func (w *world) quoteBlock(language string) string {
 
 // makeKey writes a new key file, which the primary reads at its next start.
 func (w *world) makeKey() {
-	command := w.quoteGuide(`ns1# (.* > /etc/` + w.primary.program + `/.*)`)
-	w.check(exec.CommandContext(w.ctx, "sh", "-c", command).Run())
+	command := w.quoteGuide(`ns1# (.* /etc/` + w.primary.program + `/altmail.key)`)
+	w.check(exec.CommandContext(w.ctx, "sh", "-c", "umask 022; "+command).Run())
+	key, err := os.Stat(filepath.Join(w.primary.dir, "altmail.key"))
+	w.check(err)
+	if key.Mode()&0o007 != 0 {
+		w.t.Fatalf("every user can read the key that the guide makes: %v", key.Mode())
+	}
 }
 
 // baseConfigs stand in for the files of Debian's packages. Their arguments are a folder and an address.

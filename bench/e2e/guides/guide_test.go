@@ -25,9 +25,15 @@ type guide []command
 
 var prompt = regexp.MustCompile(`^([a-z0-9]*)[#$] (.+)`)
 
-func readGuide(t *testing.T, path string) (g guide) {
+// readGuide reads a guide of this repository.
+func readGuide(t *testing.T, path string) guide {
 	t.Helper()
-	b, err := os.ReadFile(root + path)
+	return readGuideFile(t, root+path)
+}
+
+func readGuideFile(t *testing.T, path string) (g guide) {
+	t.Helper()
+	b, err := os.ReadFile(path)
 	must(t, err)
 	section, code := "", false
 	for line := range strings.SplitSeq(string(b), "\n") {

@@ -75,9 +75,15 @@ func checkMatches(t *testing.T, text string, patterns ...string) {
 
 // installProvider types the numbered steps of docs/install.md, and returns the output of each command.
 func (l *lab) installProvider() (outputs []string) {
+	l.t.Helper()
+	return l.installProviderBy(readGuide(l.t, "docs/install.md"))
+}
+
+// installProviderBy is installProvider for a part of that guide, or for that of another version.
+func (l *lab) installProviderBy(steps guide) (outputs []string) {
 	t := l.t
 	t.Helper()
-	for _, c := range readGuide(t, "docs/install.md") {
+	for _, c := range steps {
 		if !unicode.IsDigit(rune(c.section[0])) {
 			continue
 		}

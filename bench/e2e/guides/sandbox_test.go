@@ -63,7 +63,7 @@ func enterLabFor(t *testing.T, limit time.Duration, hosts ...string) *lab {
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout="+limit.String())
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "ALTMAIL_DIST=" + buildRelease(t), "CGROUP=/run/lab/cgroup/" + cgroup, "PEBBLE_VA_NOSLEEP=1"}
 	cmd.Env = append(cmd.Env, "RSPAMD_CACHE="+buildRspamdCache(t))
-	for _, name := range []string{"ALTMAIL_CORPUS", "ALTMAIL_CORPUS_SEED"} {
+	for _, name := range []string{"ALTMAIL_CORPUS", "ALTMAIL_CORPUS_SEED", oldDistVariable} {
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}
