@@ -141,7 +141,8 @@ func (m *model) doubtUncopied(before, after *model) bool {
 }
 
 // pickRestorePoint returns one of the last snapshots, or a moment. An incomplete moment is the
-// hardest to restore, so each is preferred until it has been tried.
+// hardest to restore, so each is preferred until it has been tried. The newest comes first, because
+// restoreAfterErasure has prepared it.
 func (r *run) pickRestorePoint() restorePoint {
 	b := &r.backups
 	if r.load != nil {
@@ -149,9 +150,9 @@ func (r *run) pickRestorePoint() restorePoint {
 		return b.snapshots[len(b.snapshots)-1]
 	}
 	if len(b.incomplete) > 0 && r.rng.IntN(5) > 0 {
-		i := r.rng.IntN(len(b.incomplete))
-		point := b.incomplete[i]
-		b.incomplete = slices.Delete(b.incomplete, i, i+1)
+		newest := len(b.incomplete) - 1
+		point := b.incomplete[newest]
+		b.incomplete = b.incomplete[:newest]
 		r.noteStep("some mail is in no snapshot")
 		return point
 	}
