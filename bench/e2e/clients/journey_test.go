@@ -24,6 +24,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/namespace"
 	"altmail.se/altmail/cluster/waittest"
 )
 
@@ -46,7 +47,16 @@ type journey struct {
 
 // TestCustomerMovesIn follows a customer who needs no command by the operator.
 func TestCustomerMovesIn(t *testing.T) {
-	need(t, "chromium", "dovecot", "nsd", "opendkim")
+	need(t, "chromium", "dovecot", "nsd", "opendkim", "unshare", "ip")
+	// The build may download modules, which it cannot do in the namespace.
+	bin, err := lab.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("ALTMAIL_BIN", bin)
+	if !namespace.Enter(t) {
+		return
+	}
 	j := startJourney(t)
 	j.browser.signUp(j.customer)
 	j.browser.pay("Pay by subscription")

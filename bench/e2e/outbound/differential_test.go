@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/net/idna"
 
+	"altmail.se/altmail/bench/lab/namespace"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -69,7 +70,7 @@ type result struct {
 // TestAgainstPostfix checks that altmail delivers wherever Postfix does, and only once. A site
 // must name the reason for any difference.
 func TestAgainstPostfix(t *testing.T) {
-	if !enterNamespaces(t) {
+	if !namespace.Enter(t) { // Postfix needs its own resolv.conf
 		return
 	}
 	w := newWorld(t)
@@ -232,25 +233,6 @@ func (s *site) submit(d *dialogue, from string, results map[string]result) {
 			results[to] = result{"refused", reply, true}
 		}
 	}
-}
-
-// enterNamespaces reports whether the test has its own network and its own resolv.conf, which
-// Postfix needs. If not, it runs the test again in new namespaces.
-func enterNamespaces(t *testing.T) bool {
-	const marker = "ALTMAIL_TEST_NAMESPACES"
-	if os.Getenv(marker) != "" {
-		return true
-	}
-	conf := writeFile(t, "nameserver 127.0.0.1\noptions trust-ad timeout:2\n")
-	must(t, os.Chmod(conf, 0o644))
-	cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-ec",
-		`ip link set lo up; mount --bind "$0" /etc/resolv.conf; "$@"; exit`,
-		conf, os.Args[0], "-test.run=^"+t.Name()+"$", fmt.Sprint("-test.v=", testing.Verbose()))
-	cmd.Env = append(os.Environ(), marker+"=1")
-	out, err := cmd.CombinedOutput()
-	t.Logf("%s", out)
-	must(t, err)
-	return false
 }
 
 func runCommand(t *testing.T, name string, args ...string) []byte {

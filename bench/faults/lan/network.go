@@ -79,19 +79,18 @@ func Open(seed uint64, log *slog.Logger) (*Network, error) {
 	return openWithPrefix(prefix, seed, log)
 }
 
-// OpenPublic is Open with addresses that altmail takes for public ones. They are from the three
-// networks for documentation (RFC 5737), so they hide no real host.
+// OpenPublic is Open with addresses that altmail takes for public ones. They are for documentation
+// (RFC 5737), but a site may still use them, for example for a proxy. So it fails unless the process
+// has a network namespace with nothing but loopback.
 func OpenPublic(seed uint64, log *slog.Logger) (*Network, error) {
 	taken, err := localPrefixes()
 	if err != nil {
 		return nil, err
 	}
-	for _, text := range []string{"203.0.113.0/24", "198.51.100.0/24", "192.0.2.0/24"} {
-		if prefix := netip.MustParsePrefix(text); !slices.ContainsFunc(taken, prefix.Overlaps) {
-			return openWithPrefix(prefix, seed, log)
-		}
+	if slices.ContainsFunc(taken, func(p netip.Prefix) bool { return !p.Addr().IsLoopback() }) {
+		return nil, errors.New("public addresses could hide real hosts; run the test in a network namespace of its own")
 	}
-	return nil, errors.New("all networks for documentation are in use")
+	return openWithPrefix(netip.MustParsePrefix("203.0.113.0/24"), seed, log)
 }
 
 func openWithPrefix(prefix netip.Prefix, seed uint64, log *slog.Logger) (*Network, error) {

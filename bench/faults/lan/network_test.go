@@ -240,3 +240,15 @@ func BenchmarkThroughput(b *testing.B) {
 		})
 	}
 }
+
+// A route to public addresses would cut the machine off from real hosts that have them.
+func TestPublicNetworkNeedsOwnNamespace(t *testing.T) {
+	need(t) // the machine now has another network
+	n, err := OpenPublic(7, slog.New(slog.DiscardHandler))
+	if err == nil {
+		t.Fatalf("the network was opened beside another; closing it returns %v", n.Close())
+	}
+	if !strings.Contains(err.Error(), "network namespace") {
+		t.Error(err)
+	}
+}
