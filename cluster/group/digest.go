@@ -149,18 +149,18 @@ func (g *Group) callDigest(
 	return d, false, nil
 }
 
-// Check logs a digest check and compares what the voters report. It does
-// nothing on a node that does not lead.
+// Check logs a digest check and compares what the voters report. It returns
+// cluster.ErrUnavailable if this node does not lead, or loses the leadership.
 func (g *Group) Check(ctx context.Context) error {
 	r := g.raft.Load()
 	term := g.leadingTerm()
 	if r == nil || term == 0 {
-		return errNotLeader
+		return ErrNotLeader
 	}
 	buf := appendEntry(nil, &cluster.Entry{Kind: cluster.KindCheck})
 	index, err := g.commitInternalEntry(r, buf)
 	if err != nil {
-		return fmt.Errorf("group %s: digest check: %w", g.o.Group, err)
+		return fmt.Errorf("digest check: %w", err)
 	}
 	return g.compareDigests(ctx, index, true)
 }

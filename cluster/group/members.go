@@ -12,9 +12,9 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// ErrNotLeader means that a membership change was requested on a node that does not
-// lead.
-var ErrNotLeader = errNotLeader
+// ErrNotLeader means that a task of the leader was requested on a node that does not lead, or that
+// is handing its leadership over. It is a cluster.ErrUnavailable.
+var ErrNotLeader = fmt.Errorf("%w: %w", cluster.ErrUnavailable, errNotLeader)
 
 // ErrBehind means that the node has not caught up, or lacks bodies.
 var ErrBehind = errors.New("the node has not caught up")
@@ -64,7 +64,7 @@ func (g *Group) awaitFuture(ctx context.Context, r *raft.Raft, f raft.Future) er
 	go func() { ch <- g.awaitApply(r, f) }()
 	select {
 	case err := <-ch:
-		if errors.Is(err, raft.ErrNotLeader) {
+		if errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 			return fmt.Errorf("%w: %w", ErrNotLeader, err)
 		}
 		return err

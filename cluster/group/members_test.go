@@ -16,6 +16,11 @@ func TestMembers(t *testing.T) {
 	defer cancel()
 	l, f := w.leader(), w.followers()
 
+	for _, err := range []error{f[0].g.Check(ctx), f[0].g.ConfirmTime(ctx), f[0].g.TransferLeadership(ctx, cluster.NodeID{})} {
+		if !errors.Is(err, cluster.ErrUnavailable) {
+			t.Errorf("a follower's error is not temporary: %v", err)
+		}
+	}
 	if err := f[0].g.AddNonvoter(ctx, cluster.NodeID{99}, 0); !errors.Is(err, ErrNotLeader) {
 		t.Fatalf("on a follower: %v", err)
 	}

@@ -379,14 +379,17 @@ func (g *Group) runProposal(
 }
 
 // commitInternalEntry stamps an encoded entry that is no command, submits it to a raft instance
-// and returns its index once it is applied.
+// and returns its index once it is applied. Each error is a cluster.ErrUnavailable.
 func (g *Group) commitInternalEntry(r *raft.Raft, buf []byte) (index uint64, err error) {
 	stampEntry(buf, g.clock.nextTimestamp())
 	before := g.appliedIndex()
 	future := r.ApplyLog(raft.Log{Data: buf}, 0)
 	raftErr := g.awaitApply(r, future)
 	_, index, err = g.interpretResponse(future, raftErr, before)
-	return index, err
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
+	}
+	return index, nil
 }
 
 // lastIndex is the last index this node holds, in the log or under its marker.

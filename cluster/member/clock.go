@@ -94,11 +94,7 @@ func (m *Manager) ClockSkew() time.Duration { return time.Duration(m.skew.Load()
 // Everything that is older by that clock then expires.
 func (m *Manager) ConfirmTime(ctx context.Context) error {
 	for _, r := range m.Host.ReadyReplicas() {
-		leader, ok := r.Leader()
-		if !ok {
-			return fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())
-		}
-		if err := m.callNode(ctx, leader, "confirm-time", r.ID(), nil); err != nil {
+		if err := m.callLeader(ctx, r, "confirm-time", nil); err != nil {
 			return fmt.Errorf("group %s: %w", r.ID(), err)
 		}
 	}

@@ -466,12 +466,8 @@ func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to strin
 func (m *Manager) Digests(ctx context.Context) ([]DigestReport, error) {
 	var out []DigestReport
 	for _, r := range m.Host.ReadyReplicas() {
-		leader, ok := r.Leader()
-		if !ok {
-			return out, fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())
-		}
 		var d DigestReport
-		if err := m.callNode(ctx, leader, "digests", r.ID(), &d); err != nil {
+		if err := m.callLeader(ctx, r, "digests", &d); err != nil {
 			return out, fmt.Errorf("group %s: %w", r.ID(), err)
 		}
 		out = append(out, d)

@@ -514,6 +514,26 @@ func TestDigests(t *testing.T) {
 	}
 }
 
+// Leadership moves by itself, so the node that is called may just have handed it over.
+func TestCallsFollowLeader(t *testing.T) {
+	w := newWorld(t, 1)
+	m := w.cluster(3)[2].m
+	w.delay = func(_, to cluster.NodeID) time.Duration {
+		if to == nid(2) {
+			w.conf[1].leader = nid(1)
+		}
+		return 0
+	}
+	w.conf[1].leader = nid(2)
+	if got, err := m.Digests(t.Context()); err != nil || len(got) != 2 {
+		t.Errorf("digests %+v, %v", got, err)
+	}
+	w.conf[1].leader = nid(2)
+	if err := m.ConfirmTime(t.Context()); err != nil {
+		t.Errorf("confirming the time: %v", err)
+	}
+}
+
 // TestServe: what one member may ask of another.
 func TestServe(t *testing.T) {
 	w := newWorld(t, 1)
@@ -541,7 +561,7 @@ func TestServe(t *testing.T) {
 		`{"op":"digests","arg":1}`, `{"op":"digests","arg":77}`,
 		`{"op":"counts","arg":{"group":1,"node":"` + nid(2).String() + `"}}`,
 	} {
-		if _, err := ask(nid(2), req); !errors.Is(err, cluster.ErrRefused) {
+		if _, err := ask(nid(2), req); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Errorf("%s asked of a follower: %v", req, err)
 		}
 	}

@@ -169,6 +169,30 @@ func (m *Manager) callNode(ctx context.Context, to cluster.NodeID, op string, ar
 	return json.Unmarshal(resp, out)
 }
 
+// leaderWait is how long callLeader waits for an election or a leadership transfer.
+const leaderWait = 3 * time.Second
+
+// callLeader runs an operation on the leader of a group, with the group as its argument. It must be
+// safe to repeat the operation, because the leadership can move at any time.
+func (m *Manager) callLeader(ctx context.Context, r Replica, op string, out any) error {
+	waiting, cancel := context.WithTimeout(ctx, leaderWait)
+	defer cancel()
+	for {
+		err := fmt.Errorf("%w: the group has no leader", cluster.ErrUnavailable)
+		if leader, ok := r.Leader(); ok {
+			err = m.callNode(ctx, leader, op, r.ID(), out)
+		}
+		if !errors.Is(err, cluster.ErrUnavailable) {
+			return err
+		}
+		select {
+		case <-waiting.Done():
+			return err
+		case <-time.After(tick / 5):
+		}
+	}
+}
+
 // serveCall answers membership calls of other members.
 func (m *Manager) serveCall(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
 	var r request
@@ -228,11 +252,11 @@ func (m *Manager) runOperation(ctx context.Context, from cluster.NodeID, r reque
 	return nil, errors.New("unknown operation")
 }
 
-// findLedReplica returns the replica of a group, or cluster.ErrRefused unless this node leads it.
+// findLedReplica returns the replica of a group, or cluster.ErrUnavailable unless this node leads it.
 func (m *Manager) findLedReplica(g cluster.GroupID) (Replica, error) {
 	r, ok := m.Host.Replica(g)
 	if !ok || !r.IsLeader() {
-		return nil, cluster.ErrRefused
+		return nil, fmt.Errorf("%w: the leader has changed", cluster.ErrUnavailable)
 	}
 	return r, nil
 }
