@@ -27,7 +27,7 @@ const abandonAfter = 15 * time.Second
 // Prefetch announces that an account's reader will open a body. If that is offloaded, it begins to
 // read the first block into the cache, or with whole the first run. It does not wait, and the
 // request ends with ctx. more is false if further calls are useless for now, because the budget is
-// used up or the store is down.
+// used up or the store cannot be reached.
 func (m *Manager) Prefetch(
 	ctx context.Context, g cluster.GroupID, account mailstore.AccountID, id cluster.BodyID, whole bool,
 ) (offloaded, more bool) {
@@ -46,8 +46,14 @@ func (m *Manager) Prefetch(
 	if p == nil {
 		return true, more
 	}
+	// The request must not read the state: it may outlive its caller, and a node that stops does not wait for it.
+	_, f, err := m.findFolder()
+	if err != nil {
+		m.prefetches.endRequest(p, false)
+		return true, false // the reader meets the same error
+	}
 	go func() {
-		err := boundary.Run(boundary.Job, func() error { return m.loadAhead(ctx, g, p) })
+		err := boundary.Run(boundary.Job, func() error { return m.loadAhead(ctx, f, g, p) })
 		if err != nil {
 			m.cfg.Log.Debug("could not read a body ahead", "group", g, "err", err)
 		}
@@ -64,13 +70,9 @@ func countFirstBlocks(b state.Body, whole bool) int64 {
 	return min((int64(b.Size)+blockSize-1)/blockSize, maxRun)
 }
 
-func (m *Manager) loadAhead(ctx context.Context, g cluster.GroupID, p *prefetch) error {
-	_, f, err := m.findFolder()
-	if err != nil {
-		return err
-	}
+func (m *Manager) loadAhead(ctx context.Context, f *Folder, g cluster.GroupID, p *prefetch) error {
 	r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: p.body, next: p.end - p.first}
-	_, err = r.loadRun(p.first*blockSize, 0)
+	_, err := r.loadRun(p.first*blockSize, 0)
 	return err
 }
 
