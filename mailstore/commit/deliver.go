@@ -495,7 +495,8 @@ func (w *Writer) proposeWithBodies(
 		// The command cannot be acknowledged without its body. Report the disk error,
 		// which is more useful than a timeout.
 		cancel()
-		if putErr := spread.waitLocal(); putErr != nil && !errors.Is(putErr, context.Canceled) {
+		putErr := spread.waitLocal()
+		if putErr != nil && !errors.Is(putErr, context.Canceled) && !errors.Is(err, putErr) {
 			err = fmt.Errorf("%w: %w", err, putErr)
 		}
 		return nil, err

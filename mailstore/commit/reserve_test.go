@@ -4,9 +4,12 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -55,5 +58,23 @@ func TestReserveCoversQueueImportAndCopy(t *testing.T) {
 	}
 	if _, err := s.Commit.Copy(ctx, large, inbox.ID, first, trash.ID, true); err != nil {
 		t.Errorf("MOVE: %v", err)
+	}
+}
+
+// lowDisk is a file system with too little space for new mail.
+type lowDisk struct{ vfs.FS }
+
+func (lowDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: 5 << 30, TotalBytes: 100 << 30, UsedBytes: 95 << 30}, nil
+}
+
+// TestLowDiskIsReportedOnce has both the group and this node's body store refuse a message.
+func TestLowDiskIsReportedOnce(t *testing.T) {
+	s := storetest.NewWith(t, storetest.Options{FS: lowDisk{vfs.NewMem()}})
+	a := s.Account("anna@example.org", "pw")
+	m := commit.Message{Raw: []byte("\r\ntext\r\n"), HeaderLen: 2, Summary: []byte("s")}
+	_, err := s.Commit.Append(t.Context(), a, state.Inbox, []commit.AppendMessage{{Message: m}}, 0)
+	if err == nil || err.Error() != cluster.ErrNoSpace.Error() {
+		t.Errorf("got %v, want %v", err, cluster.ErrNoSpace)
 	}
 }
