@@ -30,6 +30,7 @@ type Budget struct {
 
 	mu            sync.Mutex
 	classes       [Any + 1]int64
+	excess        [Any + 1]int64 // the part of classes that senders hold above their own limit
 	senders       map[Sender]int64
 	freed         chan struct{} // closed at the next release; nil without waiters
 	refused       uint64
@@ -43,6 +44,8 @@ type Sender struct {
 	Network string
 	Account uint64
 }
+
+func (s Sender) hasOwnLimit() bool { return s.Network != "" || s.Account != 0 }
 
 // NewBudget returns a budget of size bytes.
 func NewBudget(size int64, log *slog.Logger) *Budget {
@@ -77,8 +80,7 @@ func (b *Budget) Take(ctx context.Context, s Sender, held, n int64, wait time.Du
 		b.mu.Lock()
 		own, shared := b.fits(s, held, n)
 		if own && shared {
-			b.classes[s.Class] += n
-			b.senders[s] += n
+			b.chargeSender(s, n)
 			b.mu.Unlock()
 			return true
 		}
@@ -114,16 +116,32 @@ func (b *Budget) TakeSpare(s Sender, n int64) bool {
 	if b.senders[s]+n > b.size/16 || used+n > b.size/2 {
 		return false
 	}
-	b.classes[s.Class] += n
-	b.senders[s] += n
+	b.chargeSender(s, n)
 	return true
 }
+
+// chargeSender adds n bytes to what a sender holds. A negative n takes bytes away.
+func (b *Budget) chargeSender(s Sender, n int64) {
+	before := b.senders[s]
+	after := before + n
+	b.classes[s.Class] += n
+	if s.hasOwnLimit() {
+		b.excess[s.Class] += max(after-b.computeSenderLimit(), 0) - max(before-b.computeSenderLimit(), 0)
+	}
+	if after == 0 {
+		delete(b.senders, s)
+		return
+	}
+	b.senders[s] = after
+}
+
+func (b *Budget) computeSenderLimit() int64 { return b.size / 5 * 2 }
 
 // fits checks the sender's own limit and the shared ones. A limit does not apply to
 // a message that is alone under it: a retry would never succeed.
 func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {
 	sender := held
-	if s.Network != "" || s.Account != 0 {
+	if s.hasOwnLimit() {
 		sender = b.senders[s]
 	}
 	within := func(used, limit int64) bool { return used == held || used+n <= limit }
@@ -133,11 +151,12 @@ func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {
 	outside := b.classes[Stranger] + b.classes[Submitter]
 	shared = within(outside+b.classes[Any], b.size-spare)
 	if s.Class != Any {
-		fitsClass := within(b.classes[s.Class], b.size/8*5-spare)
-		fitsOutside := within(outside, b.size/16*15-spare)
+		// The excess does not count, or one slow message that is larger than a share would stop all others in it.
+		fitsClass := within(b.classes[s.Class], b.size/8*5+b.excess[s.Class]-spare)
+		fitsOutside := within(outside, b.size/16*15+b.excess[Stranger]+b.excess[Submitter]-spare)
 		shared = shared && fitsClass && fitsOutside
 	}
-	return within(sender, b.size/5*2), shared
+	return within(sender, b.computeSenderLimit()), shared
 }
 
 func (b *Budget) countRefusal(short bool) {
@@ -162,11 +181,7 @@ func (b *Budget) countRefusal(short bool) {
 func (b *Budget) Release(s Sender, n int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.classes[s.Class] -= n
-	b.senders[s] -= n
-	if b.senders[s] == 0 {
-		delete(b.senders, s)
-	}
+	b.chargeSender(s, -n)
 	if b.freed != nil {
 		close(b.freed)
 		b.freed = nil

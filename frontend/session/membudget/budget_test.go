@@ -44,6 +44,31 @@ func TestBudgetReserves(t *testing.T) {
 	}
 }
 
+// A node with little memory has a budget whose share for port 25 is less than the largest message.
+// One such message, sent slowly, must not keep out all other mail.
+func TestLoneLargeMessageLeavesSpace(t *testing.T) {
+	b := NewBudget(64<<20, slog.New(slog.DiscardHandler))
+	slow, other := Sender{Class: Stranger, Network: "slow"}, Sender{Class: Stranger, Network: "other"}
+	if !b.Take(t.Context(), slow, 0, 13<<20, 0) || !b.Take(t.Context(), slow, 13<<20, 47<<20, 0) {
+		t.Fatal("a lone message was refused")
+	}
+	for _, honest := range []Sender{other, {Class: Submitter, Account: 1}} {
+		if !b.Take(t.Context(), honest, 0, 128<<10, 0) {
+			t.Fatalf("class %d cannot send a small message", honest.Class)
+		}
+		b.Release(honest, 128<<10)
+	}
+	if b.Take(t.Context(), other, 0, 3<<20, 0) {
+		t.Error("a second large message has taken the space for small ones")
+	}
+
+	// Afterwards the class has its usual share again.
+	b.Release(slow, 60<<20)
+	if !b.Take(t.Context(), slow, 0, 20<<20, 0) || b.Take(t.Context(), other, 0, 20<<20, 0) {
+		t.Errorf("the class holds %d bytes", b.Stats().Used)
+	}
+}
+
 func TestBudgetWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(1000, slog.New(slog.DiscardHandler))
