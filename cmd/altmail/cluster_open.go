@@ -14,7 +14,7 @@ import (
 type clusterOpenCmd struct {
 	configFlag
 	jsonFlag
-	DryRun bool `help:"Open nothing. List the accounts that may lack mail, and the tokens, app passwords, shares and forwards, each with the command that ends it." short:"n"`
+	DryRun bool `help:"Open nothing. List the accounts that may lack mail, and the tokens, group addresses, app passwords, shares and forwards, each with the command that ends it." short:"n"`
 }
 
 func (c *clusterOpenCmd) Run(e *env, a adminClient) error {

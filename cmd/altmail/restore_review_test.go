@@ -33,6 +33,7 @@ func TestRestoreAsksForReview(t *testing.T) {
 		{"account", "share", bo, "INBOX", owner},
 		{"address", "forward", bo, "thief@far.example"},
 		{"address", "senders", bo, owner},
+		{"address", "group", "set", "crew@altmail.example", bo, "--senders", "members"},
 		{"account", "set", bo, "--step", "closed"},
 	} {
 		o.ok(append(args, "--config", config)...)
@@ -71,6 +72,7 @@ func TestRestoreAsksForReview(t *testing.T) {
 		for _, want := range []string{
 			"account reset --stolen", "token remove billing", "app-password remove", "account share --rights none",
 			"address forward --off", "address senders --off", "altmail erasure resume",
+			"crew@altmail.example of " + bo + ", who may send as it", "address group remove crew@altmail.example",
 		} {
 			if !strings.Contains(said, want) {
 				t.Errorf("no %q in:\n%s", want, said)

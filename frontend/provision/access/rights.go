@@ -26,8 +26,9 @@ type Right struct {
 }
 
 // ListRights returns the recovery addresses, app passwords, shares, forwards and further senders of a
-// page of the accounts after a given one. The first page, after 0, begins with the API tokens.
-// next is the value for the following page, or 0. An account that cannot be read gets a line that says so.
+// page of the accounts after a given one. The first page, after 0, begins with the API tokens and the
+// group addresses. next is the value for the following page, or 0. An account that cannot be read gets a
+// line that says so.
 func ListRights(
 	ctx context.Context, r *lookup.Reader, after mailstore.AccountID,
 ) (rights []Right, next mailstore.AccountID, err error) {
@@ -38,6 +39,13 @@ func ListRights(
 		}
 		for _, t := range tokens {
 			rights = append(rights, Right{"the API token " + t.Name, formatCommand("token remove", t.Name)})
+		}
+		groups, err := r.ListGroups()
+		if err != nil {
+			return nil, 0, fmt.Errorf("list the group addresses: %w", err)
+		}
+		for _, g := range groups {
+			rights = append(rights, Right{describeGroup(r, g), formatCommand("address group remove", g.Address)})
 		}
 	}
 	accounts, err := r.Accounts(after, rightsPage)
@@ -64,6 +72,26 @@ func ListRights(
 		next = accounts[rightsPage-1].ID
 	}
 	return rights, next, nil
+}
+
+// describeGroup says who gets the mail of a group address, and whether they may send as it.
+func describeGroup(r *lookup.Reader, g lookup.GroupAddress) string {
+	members, err := r.ListMembers(g)
+	if err != nil {
+		return fmt.Sprintf("the group address %s, whose members cannot be read (%v)", g.Address, err)
+	}
+	if len(members) == 0 {
+		return fmt.Sprintf("the group address %s, whose members are erased", g.Address)
+	}
+	var addresses []string
+	for _, member := range members {
+		addresses = append(addresses, member.Address)
+	}
+	description := fmt.Sprintf("the group address %s of %s", g.Address, strings.Join(addresses, ", "))
+	if g.MembersSend {
+		description += ", who may send as it"
+	}
+	return description
 }
 
 func listAccountRights(ctx context.Context, r *lookup.Reader, i lookup.AccountInfo) ([]Right, error) {

@@ -183,7 +183,7 @@ type AdminClient interface {
 	CompareReplicas(ctx context.Context, req *adminpb.CompareReplicasRequest) (*adminpb.CompareReplicasResponse, error)
 	// OpenLogins lets users in again after a restore or a recover.
 	OpenLogins(ctx context.Context, req *adminpb.OpenLoginsRequest) (*adminpb.OpenLoginsResponse, error)
-	// ListAccess lists the tokens, app passwords, shares, forwards and senders, a page at a time.
+	// ListAccess lists the tokens, group addresses, app passwords, shares, forwards and senders, a page at a time.
 	ListAccess(ctx context.Context, req *adminpb.ListAccessRequest) (*adminpb.ListAccessResponse, error)
 	// Accounts.
 	AddAccount(ctx context.Context, req *adminpb.AddAccountRequest) (*adminpb.Account, error)
