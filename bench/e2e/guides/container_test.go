@@ -133,7 +133,7 @@ func TestContainerCluster(t *testing.T) {
 	l.check("node1", "podman rm --force --time 0 altmail || true") // the unit removes it too
 	l.await("node1", containerID+" | grep -v "+strings.TrimSpace(removed)+"; podman healthcheck run altmail")
 	l.check("node3", "systemctl stop altmail; ! podman container exists altmail")
-	checkMatches(t, l.check("node3", "journalctl -u altmail"), "msg=stopping", "Deactivated successfully")
+	l.await("node3", "journalctl -u altmail | grep msg=stopping; journalctl -u altmail | grep 'Deactivated successfully'")
 	deliver("node1")
 	deliver("node2")
 
