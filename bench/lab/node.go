@@ -60,6 +60,16 @@ func (n *Node) processes() (handle *os.Process, child *process.Process) {
 	return n.handle, n.child
 }
 
+// ReadMemory returns a field of the node's /proc/PID/status in bytes, such as RssFile. It returns
+// ErrEnded while the node is down.
+func (n *Node) ReadMemory(field string) (int64, error) {
+	handle, _ := n.processes()
+	if handle == nil {
+		return 0, ErrEnded
+	}
+	return process.ReadMemory(handle.Pid, field)
+}
+
 // Up reports whether the node was started and has not been stopped since.
 func (n *Node) Up() bool {
 	handle, _ := n.processes()

@@ -18,7 +18,8 @@ const (
 	caches = "caches, MB"
 	// heap is what survives a collection, so it does not depend on when the last one was.
 	heap = "live heap without caches, MB"
-	// outsideHeap has the stacks, the program and the mapped files.
+	// outsideHeap has the stacks, the runtime's tables, the program and the mapped files. It is a sum of
+	// those. The resident memory minus the heap would jump, because Go also counts heap that it has not touched.
 	outsideHeap = "resident memory outside the heap, MB"
 	goroutines  = "goroutines"
 	descriptors = "file descriptors"
@@ -115,18 +116,21 @@ func (t *test) measureNode(s *Sample, n *lab.Node) error {
 	if err != nil {
 		return err
 	}
+	mappedFiles, err := n.ReadMemory("RssFile")
+	if err != nil {
+		return err
+	}
 	s.Caches[n.Name] = findCaches(metrics)
 	cached := 0.0
 	for _, cache := range s.Caches[n.Name] {
 		cached += float64(cache.Used)
 	}
-	resident := metrics["process_resident_memory_bytes"]
-	residentHeap := metrics["go_memstats_heap_sys_bytes"] - metrics["go_memstats_heap_released_bytes"]
+	stacksAndTables := metrics["go_memstats_sys_bytes"] - metrics["go_memstats_heap_sys_bytes"]
 	s.Nodes[n.Name] = map[string]float64{
-		memory:      resident / 1e6,
+		memory:      metrics["process_resident_memory_bytes"] / 1e6,
 		caches:      cached / 1e6,
 		heap:        (metrics["go_gc_heap_live_bytes"] - cached) / 1e6,
-		outsideHeap: (resident - residentHeap) / 1e6,
+		outsideHeap: (float64(mappedFiles) + stacksAndTables) / 1e6,
 		goroutines:  metrics["go_goroutines"],
 		descriptors: metrics["process_open_fds"],
 		cpuTime:     metrics["process_cpu_seconds_total"],
