@@ -17,6 +17,9 @@ const (
 	// mostGrowth is the factor by which the spared node's use of a resource may rise from the second
 	// quarter of its time to the last. The first quarter lets a node settle that has just started.
 	mostGrowth = 1.25
+	// mostHeapGrowth is the most megabytes by which the heap may rise in that time. The factor alone
+	// would allow more to a node that has already leaked much.
+	mostHeapGrowth = 15
 	// leastMinutes is the length of the shortest test whose growth is judged. In a shorter one, the
 	// mailboxes are still filling.
 	leastMinutes = 30
@@ -106,11 +109,19 @@ func (r *Result) checkGrowth() error {
 		quarters := r.listQuarters(resource)
 		if quarters == nil || quarters[1] <= 0 {
 			errs = append(errs, fmt.Errorf("%s: not measured", resource))
-		} else if quarters[3] > quarters[1]*mostGrowth {
+		} else if quarters[3] > computeLimit(resource, quarters[1]) {
 			errs = append(errs, fmt.Errorf("%s: grew from %.0f to %.0f", resource, quarters[1], quarters[3]))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// computeLimit returns the level up to which a resource may rise from that of the second quarter.
+func computeLimit(resource string, level float64) float64 {
+	if resource == heap {
+		return min(level*mostGrowth, level+mostHeapGrowth)
+	}
+	return level * mostGrowth
 }
 
 // traceLine returns a line with a point for each sample that has a value.

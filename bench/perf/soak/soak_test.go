@@ -28,13 +28,16 @@ func TestSeededLeak(t *testing.T) {
 	}
 	o := Options{Options: makeProviderOptions(t, bin), Duration: (leastMinutes + 1) * time.Minute, Users: 20, Dormant: 750}
 	r, err := Run(t.Context(), o)
+	if r == nil {
+		t.Fatal(err)
+	}
+	if err := r.Text(t.Output()); err != nil {
+		t.Error(err)
+	}
 	if !strings.Contains(fmt.Sprint(err), heap+": grew") {
 		t.Fatalf("the leak was not found; the error is %v", err)
 	}
 	t.Log(err)
-	if err := r.Text(t.Output()); err != nil {
-		t.Error(err)
-	}
 }
 
 // TestSoak runs a short soak test, and checks that it measured every resource.
@@ -86,6 +89,20 @@ func TestGrowth(t *testing.T) {
 		}
 		if got := fmt.Sprint(r.checkGrowth()); !strings.HasPrefix(got, want) {
 			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+// TestLeakFailsAtAnyAge checks that what a node leaked before it was spared does not hide its leak.
+func TestLeakFailsAtAnyAge(t *testing.T) {
+	for _, age := range []float64{0, 15, 60} { // minutes
+		var r Result
+		for minute := 0.0; minute < 60; minute++ {
+			usage := map[string]float64{outsideHeap: 60, heap: 50 + age + minute, descriptors: 80, overhead: 90, goroutines: 300}
+			r.Samples = append(r.Samples, Sample{Minute: 60 + minute, Spared: "n", Nodes: map[string]map[string]float64{"n": usage}})
+		}
+		if got := fmt.Sprint(r.checkGrowth()); !strings.HasPrefix(got, heap+": grew") {
+			t.Errorf("a node that is spared after %.0f minutes leaks 1 MB per minute, but the error is %s", age, got)
 		}
 	}
 }
