@@ -17,9 +17,6 @@ const (
 	// mostGrowth is the factor by which the spared node's use of a resource may rise from the second
 	// quarter of its time to the last. The first quarter lets a node settle that has just started.
 	mostGrowth = 1.25
-	// mostHeapGrowth is the most megabytes by which the heap may rise in that time. The factor alone
-	// would allow more to a node that has already leaked much.
-	mostHeapGrowth = 15
 	// leastMinutes is the length of the shortest test whose growth is judged. In a shorter one, the
 	// mailboxes are still filling.
 	leastMinutes = 30
@@ -28,6 +25,10 @@ const (
 // boundedResources must level off under a steady load. The caches may fill at any time, so they are
 // only held to their bounds.
 var boundedResources = []string{heap, outsideHeap, goroutines, descriptors, overhead}
+
+// mostRise limits the rise of each bounded resource in its own unit, because mostGrowth alone would
+// allow more to a node that has already leaked much. Each is about a quarter of a healthy node's use.
+var mostRise = map[string]float64{heap: 15, outsideHeap: 20, goroutines: 60, descriptors: 35, overhead: 20}
 
 // Result is what a soak test has done and measured.
 type Result struct {
@@ -118,10 +119,7 @@ func (r *Result) checkGrowth() error {
 
 // computeLimit returns the level up to which a resource may rise from that of the second quarter.
 func computeLimit(resource string, level float64) float64 {
-	if resource == heap {
-		return min(level*mostGrowth, level+mostHeapGrowth)
-	}
-	return level * mostGrowth
+	return min(level*mostGrowth, level+mostRise[resource])
 }
 
 // traceLine returns a line with a point for each sample that has a value.

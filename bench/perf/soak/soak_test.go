@@ -4,6 +4,7 @@ package soak
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -95,14 +96,19 @@ func TestGrowth(t *testing.T) {
 
 // TestLeakFailsAtAnyAge checks that what a node leaked before it was spared does not hide its leak.
 func TestLeakFailsAtAnyAge(t *testing.T) {
-	for _, age := range []float64{0, 15, 60} { // minutes
-		var r Result
-		for minute := 0.0; minute < 60; minute++ {
-			usage := map[string]float64{outsideHeap: 60, heap: 50 + age + minute, descriptors: 80, overhead: 90, goroutines: 300}
-			r.Samples = append(r.Samples, Sample{Minute: 60 + minute, Spared: "n", Nodes: map[string]map[string]float64{"n": usage}})
-		}
-		if got := fmt.Sprint(r.checkGrowth()); !strings.HasPrefix(got, heap+": grew") {
-			t.Errorf("a node that is spared after %.0f minutes leaks 1 MB per minute, but the error is %s", age, got)
+	healthy := map[string]float64{heap: 50, outsideHeap: 60, goroutines: 250, descriptors: 140, overhead: 80}
+	for _, resource := range boundedResources {
+		leakPerMinute := healthy[resource] / 50
+		for _, age := range []float64{0, 15, 60} { // minutes
+			var r Result
+			for minute := 0.0; minute < 60; minute++ {
+				usage := maps.Clone(healthy)
+				usage[resource] += (age + minute) * leakPerMinute
+				r.Samples = append(r.Samples, Sample{Minute: 60 + minute, Spared: "n", Nodes: map[string]map[string]float64{"n": usage}})
+			}
+			if got := fmt.Sprint(r.checkGrowth()); !strings.HasPrefix(got, resource+": grew") {
+				t.Errorf("%s: a node that is spared after %.0f minutes leaks %g per minute, but the error is %s", resource, age, leakPerMinute, got)
+			}
 		}
 	}
 }
