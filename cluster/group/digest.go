@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,7 +34,7 @@ type CheckResult struct {
 	Index    uint64
 	At       time.Time
 	Agree    int // voters with the majority's digest
-	Differ   int
+	Differ   int // members with another digest, also those without a vote
 	Unknown  int // voters that did not answer
 	Majority bool
 }
@@ -165,39 +166,39 @@ func (g *Group) Check(ctx context.Context) error {
 	return g.compareDigests(ctx, index, true)
 }
 
-// digestVote is a voter's digest at a check.
+// digestVote is a member's digest at a check.
 type digestVote struct {
 	node     cluster.NodeID
 	digest   cluster.Digest
 	answered bool
 }
 
-// collectDigests returns one vote for each voter of the group, at the check with an index.
-func (g *Group) collectDigests(ctx context.Context, r *raft.Raft, index uint64, own cluster.Digest) []digestVote {
+// collectDigests returns the digest of each voter and of each other member, at the check with an index.
+func (g *Group) collectDigests(ctx context.Context, r *raft.Raft, index uint64, own cluster.Digest) (votes, others []digestVote) {
 	ctx, cancel := context.WithTimeout(ctx, 2*g.o.Tuning.CallWait)
 	defer cancel()
 	servers := r.GetConfiguration().Configuration().Servers
-	answers := make(chan digestVote, len(servers))
-	asked := 0
-	var votes []digestVote
-	for _, s := range servers {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
+	answers := make([]digestVote, len(servers))
+	var wg sync.WaitGroup
+	for i, s := range servers {
 		if s.ID == g.self {
-			votes = append(votes, digestVote{g.o.Node, own, true})
+			answers[i] = digestVote{g.o.Node, own, true}
 			continue
 		}
-		asked++
-		go func() { answers <- g.awaitDigest(ctx, nodeOf(s.ID), index) }()
+		wg.Go(func() { answers[i] = g.awaitDigest(ctx, nodeOf(s.ID), index) })
 	}
-	for range asked {
-		votes = append(votes, <-answers)
+	wg.Wait()
+	for i, s := range servers {
+		if s.Suffrage == raft.Voter {
+			votes = append(votes, answers[i])
+		} else {
+			others = append(others, answers[i])
+		}
 	}
-	return votes
+	return votes, others
 }
 
-// awaitDigest asks a voter for its digest until it has applied the check, or until ctx ends.
+// awaitDigest asks a member for its digest until it has applied the check, or until ctx ends.
 func (g *Group) awaitDigest(ctx context.Context, node cluster.NodeID, index uint64) digestVote {
 	for {
 		d, known, err := g.callDigest(ctx, node, digestAsk, index)
@@ -212,7 +213,7 @@ func (g *Group) awaitDigest(ctx context.Context, node cluster.NodeID, index uint
 	}
 }
 
-// compareDigests asks every voter for its digest at a check. The value of a majority of all
+// compareDigests asks every member for its digest at a check. The value of a majority of all
 // voters is correct. If this node differs, it repairs itself from a node of the
 // majority; a leader asks other differing nodes to run their own comparison. Without a
 // majority value, nothing is repaired and the group refuses changes.
@@ -225,8 +226,13 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 	if !ok {
 		return fmt.Errorf("check %d is not known here", index)
 	}
-	votes := g.collectDigests(ctx, r, index, own)
+	votes, others := g.collectDigests(ctx, r, index, own)
 	res, truth := countDigests(votes, index)
+	for _, other := range others {
+		if other.answered && other.digest != truth {
+			res.Differ++
+		}
+	}
 	g.checks.recordResult(res)
 
 	if !res.Majority {
@@ -242,7 +248,7 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 
 	g.checks.readOnly.Store(false)
 	if lead {
-		g.notifyDiffering(ctx, votes, truth, index)
+		g.notifyDiffering(ctx, slices.Concat(votes, others), truth, index)
 	}
 	if own == truth {
 		return nil
@@ -274,7 +280,7 @@ func countDigests(votes []digestVote, index uint64) (CheckResult, cluster.Digest
 	return res, commonest
 }
 
-// notifyDiffering asks the other voters whose digest is not truth to run their own comparison.
+// notifyDiffering asks the other members whose digest is not truth to run their own comparison.
 func (g *Group) notifyDiffering(ctx context.Context, votes []digestVote, truth cluster.Digest, index uint64) {
 	for _, v := range votes {
 		if !v.answered || v.digest == truth || v.node == g.o.Node {

@@ -297,8 +297,6 @@ func (w *world) start() {
 	for _, n := range w.nodes[1:] {
 		w.join(n)
 	}
-	// Raft votes for nobody that it does not know as a voter: a member that is
-	// behind would keep the others from electing.
 	w.eventually("member that knows all voters", func() bool {
 		for _, n := range w.nodes {
 			for _, m := range n.g.Status().Members {

@@ -46,6 +46,20 @@ func (g *Group) Configuration() []Member {
 	return out
 }
 
+// Voters returns the voters as this node knows them.
+func (g *Group) Voters() (voters cluster.Voters) {
+	for _, m := range g.Configuration() {
+		switch {
+		case !m.Voter:
+		case m.Node == g.o.Node:
+			voters.HasSelf = true
+		default:
+			voters.Others = append(voters.Others, m.Node)
+		}
+	}
+	return voters
+}
+
 // leaderRaft returns the raft instance if this node leads and may serve.
 func (g *Group) leaderRaft() (*raft.Raft, error) {
 	if err := g.stopReason(); err != nil {
@@ -112,7 +126,7 @@ func (g *Group) Promote(ctx context.Context, node cluster.NodeID, risk bool) err
 	if s.Suffrage == raft.Voter {
 		return nil
 	}
-	g.pollStatus(ctx)
+	g.pollStatusWithin(g.o.Tuning.CallWait) // a silent member must not use up the time of the change
 	p, ok := g.health.get(node)
 	if !ok || time.Since(p.at) > reportAge || p.server != s.ID {
 		return fmt.Errorf("%w: it does not answer", ErrBehind)
@@ -134,7 +148,7 @@ func (g *Group) Promote(ctx context.Context, node cluster.NodeID, risk bool) err
 
 // Remove takes a node out of the group.
 func (g *Group) Remove(ctx context.Context, node cluster.NodeID, risk bool) error {
-	r, s, err := g.prepareRemoval(ctx, node, risk)
+	r, s, err := g.prepareRemoval(node, risk)
 	if errors.Is(err, cluster.ErrNotMember) {
 		return nil
 	}
@@ -144,8 +158,18 @@ func (g *Group) Remove(ctx context.Context, node cluster.NodeID, risk bool) erro
 	return g.awaitFuture(ctx, r, r.RemoveServer(s.ID, 0, changeTimeout(ctx)))
 }
 
-// prepareRemoval finds the member that Remove takes out, and checks that the group can spare it.
-func (g *Group) prepareRemoval(ctx context.Context, node cluster.NodeID, risk bool) (*raft.Raft, raft.Server, error) {
+// Demote takes the vote from a member, which keeps its replica. It returns cluster.ErrQuorum unless a
+// majority of the other voters is complete.
+func (g *Group) Demote(ctx context.Context, node cluster.NodeID) error {
+	r, s, err := g.prepareRemoval(node, false)
+	if err != nil {
+		return err
+	}
+	return g.awaitFuture(ctx, r, r.DemoteVoter(s.ID, 0, changeTimeout(ctx)))
+}
+
+// prepareRemoval finds the member that is to be removed or demoted, and checks that the group can spare it.
+func (g *Group) prepareRemoval(node cluster.NodeID, risk bool) (*raft.Raft, raft.Server, error) {
 	r, err := g.leaderRaft()
 	if err != nil {
 		return nil, raft.Server{}, err
@@ -159,7 +183,7 @@ func (g *Group) prepareRemoval(ctx context.Context, node cluster.NodeID, risk bo
 		if countVoters(conf) == 1 {
 			return nil, s, fmt.Errorf("%w: the last voter", cluster.ErrQuorum)
 		}
-		g.pollStatus(ctx)
+		g.pollStatusWithin(g.o.Tuning.CallWait)
 		next := conf.Clone()
 		setSuffrage(&next, s.ID, raft.Nonvoter)
 		if err := g.checkCompleteMajority(next, risk); err != nil {

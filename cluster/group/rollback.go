@@ -192,17 +192,26 @@ func (g *Group) lineageMessage() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	last, err := g.findLogEnd(r)
+	if err != nil {
+		return nil, err
+	}
+	return g.histories.encode(last), nil
+}
+
+// findLogEnd returns the position of this member's last entry.
+func (g *Group) findLogEnd(r *raft.Raft) (position, error) {
 	last := position{index: r.LastIndex()}
 	if b := g.base.Load(); b != nil && b.index == last.index {
 		last.term = b.term
 	} else if last.index > 0 {
 		var l raft.Log
 		if err := g.store.GetLog(last.index, &l); err != nil {
-			return nil, err
+			return position{}, err
 		}
 		last.term = l.Term
 	}
-	return g.histories.encode(last), nil
+	return last, nil
 }
 
 // compareLineage compares another member's lineage with this member's.

@@ -144,6 +144,9 @@ func (t *transport) prepareAppend(target raft.ServerAddress, args *raft.AppendEn
 	if err := checkNoStandIn(args); err != nil {
 		return err
 	}
+	if err := t.withholdConfiguration(raft.ServerID(target), args); err != nil {
+		return err
+	}
 	args.LeaderCommitIndex = t.g.capAtDurable(args.LeaderCommitIndex)
 	if f := t.g.o.test.onAppend; f != nil {
 		return f(target, args)
@@ -259,6 +262,10 @@ func (t *transport) pumpRequests() {
 				continue
 			}
 			if err := t.g.screenUnfit(rpc.Command); err != nil {
+				rpc.Respond(nil, err)
+				continue
+			}
+			if err := t.g.admitCandidate(rpc.Command); err != nil {
 				rpc.Respond(nil, err)
 				continue
 			}
