@@ -345,6 +345,17 @@ func (n *Node) Members(g cluster.GroupID) []cluster.NodeID {
 	return out
 }
 
+// Voters returns the voters of a group, or none if it does not run here.
+func (n *Node) Voters(g cluster.GroupID) cluster.Voters {
+	n.mu.RLock()
+	r, ok := n.groups[g]
+	n.mu.RUnlock()
+	if !ok {
+		return cluster.Voters{}
+	}
+	return r.Voters()
+}
+
 // Replica returns a group as membership sees it.
 func (n *Node) Replica(g cluster.GroupID) (member.Replica, bool) {
 	n.mu.RLock()

@@ -165,25 +165,18 @@ func (sp *space) recordReport(from cluster.NodeID, r report) {
 	sp.mu.Unlock()
 }
 
-// HasSpace reports whether new bodies may be accepted for the group: no more than
-// a minority of its members, this node included, is short of disk space. A
-// member that has not been heard of for a minute counts as having room.
+// HasSpace reports whether new bodies may be accepted for the group: most of its voters have disk
+// space. One that has not been heard of for a minute counts as having it.
 func (s *Store) HasSpace(group cluster.GroupID) bool {
 	sp := &s.space
-	members := s.opts.Members(group)
-	short := 0
-	if !sp.ownReport().hasSpace {
-		short++
-	}
-	now := time.Now()
+	voters := s.opts.Voters(group)
+	own := sp.ownReport()
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	for _, m := range members {
-		if r, ok := sp.members[m]; ok && !r.hasSpace && now.Sub(r.at) < reportFresh {
-			short++
-		}
-	}
-	return short <= len(members)/2
+	return voters.HasMajority(own.hasSpace, func(id cluster.NodeID) bool {
+		r := sp.members[id]
+		return r.hasSpace || time.Since(r.at) >= reportFresh
+	})
 }
 
 // Usage describes a node's disk, in bytes. It is zero if the file system does not report it.
@@ -231,7 +224,7 @@ func (s *Store) Disk() (hasSpace, reads bool) {
 }
 
 // AccountLimit returns the size above which an account gets no new mail, or 0 for no
-// limit. A limit applies once this node and a majority of the group have less than
+// limit. A limit applies once this node and half of the voters have less than
 // twice the free space at which all mail is refused. An account may then grow only
 // while it is smaller than the space left, so it cannot use that space up alone.
 func (s *Store) AccountLimit(group cluster.GroupID) uint64 {
@@ -241,17 +234,19 @@ func (s *Store) AccountLimit(group cluster.GroupID) uint64 {
 	if !limited || free >= 2*refuse {
 		return 0
 	}
-	members := s.opts.Members(group)
-	low := 1
+	voters := s.opts.Voters(group)
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	for _, m := range members {
-		if r, ok := sp.members[m]; ok && r.free < 2*refuse && time.Since(r.at) < reportFresh {
-			low++
-			free = max(free, r.free)
+	hasPlenty := func(id cluster.NodeID) bool {
+		r := sp.members[id]
+		return r.free >= 2*refuse || time.Since(r.at) >= reportFresh
+	}
+	for _, id := range voters.Others {
+		if !hasPlenty(id) {
+			free = max(free, sp.members[id].free)
 		}
 	}
-	if low <= len(members)/2 {
+	if voters.HasMajority(false, hasPlenty) {
 		return 0
 	}
 	return max(free-min(free, refuse), refuse/4, smallAccount)

@@ -24,7 +24,7 @@ func TestAccountLimit(t *testing.T) {
 	} {
 		peers := []cluster.NodeID{{1}, {2}}
 		s := &Store{opts: Options{
-			Members:   func(cluster.GroupID) []cluster.NodeID { return peers },
+			Voters:    func(cluster.GroupID) cluster.Voters { return cluster.Voters{Others: peers, HasSelf: true} },
 			DiskUsage: func() (vfs.DiskUsage, error) { return vfs.DiskUsage{AvailBytes: c.free, TotalBytes: c.total}, nil },
 		}}
 		s.space.init(s)
@@ -59,5 +59,24 @@ func TestNegativeFreeSpaceMeansAFullDisk(t *testing.T) {
 	s.space.init(s)
 	if !s.Full() {
 		t.Errorf("the disk is not full: %+v", s.Usage())
+	}
+}
+
+func TestOnlyDisksOfVotersStopMail(t *testing.T) {
+	members := []cluster.NodeID{{1}, {2}, {3}}
+	s := &Store{opts: Options{
+		Members:   func(cluster.GroupID) []cluster.NodeID { return members },
+		Voters:    func(cluster.GroupID) cluster.Voters { return cluster.Voters{Others: members[:2], HasSelf: true} },
+		DiskUsage: func() (vfs.DiskUsage, error) { return vfs.DiskUsage{AvailBytes: 1 << 40, TotalBytes: 1 << 40}, nil },
+	}}
+	s.space.init(s)
+	s.space.recordReport(members[1], report{})
+	s.space.recordReport(members[2], report{})
+	if !s.HasSpace(1) {
+		t.Error("one full voter of three and a full non-voter stop the mail")
+	}
+	s.space.recordReport(members[0], report{})
+	if s.HasSpace(1) {
+		t.Error("two of three voters are full, and mail is accepted")
 	}
 }

@@ -55,6 +55,8 @@ type Options struct {
 	Peers cluster.Peers
 	// Members lists the other members of a group.
 	Members func(cluster.GroupID) []cluster.NodeID
+	// Voters returns the members that count for a majority. Default: all.
+	Voters func(cluster.GroupID) cluster.Voters
 	// IsSick, if set, reports whether a member is much slower than the others.
 	IsSick func(cluster.NodeID) bool
 	Logger *slog.Logger
@@ -102,6 +104,9 @@ func (o *Options) setDefaults() error {
 	}
 	if o.Members == nil {
 		o.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
+	}
+	if o.Voters == nil {
+		o.Voters = func(g cluster.GroupID) cluster.Voters { return cluster.Voters{Others: o.Members(g), HasSelf: true} }
 	}
 	if o.IsSick == nil {
 		o.IsSick = func(cluster.NodeID) bool { return false }

@@ -3,6 +3,7 @@ package commit
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,9 +46,11 @@ type Config struct {
 	Groups Groups
 	// Members lists the other members of a group, to push bodies to.
 	Members func(cluster.GroupID) []cluster.NodeID
-	Bodies  Bodies
-	Lookup  *lookup.Reader
-	Ring    Ring
+	// Voters returns the members that count for a majority. Default: all.
+	Voters func(cluster.GroupID) cluster.Voters
+	Bodies Bodies
+	Lookup *lookup.Reader
+	Ring   Ring
 	// Directory and Mail are the states on this node.
 	Directory *directory.Machine
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
@@ -124,6 +127,9 @@ func New(cfg Config) *Writer {
 	if cfg.Members == nil {
 		cfg.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
 	}
+	if cfg.Voters == nil {
+		cfg.Voters = func(g cluster.GroupID) cluster.Voters { return cluster.Voters{Others: cfg.Members(g), HasSelf: true} }
+	}
 	w := &Writer{
 		cfg:          cfg,
 		memory:       newMemory(cfg.SealedMemory),
@@ -199,21 +205,27 @@ func (w *Writer) Stats() Stats {
 
 // spread tracks bodies that are being written to this node's disk and pushed to the other members.
 type spread struct {
-	puts    chan error // outcomes of the writes here
-	pending int        // not yet taken from puts
-	failed  error      // the first that failed
-	pushes  []*body.Spread
-	others  int // the number of other members
+	puts    chan error     // outcomes of the writes here
+	pending int            // not yet taken from puts
+	failed  error          // the first that failed
+	pushes  []*body.Spread // to the voters
+	needed  int            // how many of the other voters must have a body
 }
 
 // distributeBodies writes bodies here and pushes them to the group's other members, all
 // at the same time.
 func (w *Writer) distributeBodies(ctx context.Context, g cluster.GroupID, bodies []*sealed) *spread {
-	members := w.cfg.Members(g)
-	sp := &spread{others: len(members), puts: make(chan error, len(bodies)), pending: len(bodies)}
+	voters := w.cfg.Voters(g)
+	nonVoters := slices.DeleteFunc(slices.Clone(w.cfg.Members(g)), func(id cluster.NodeID) bool {
+		return slices.Contains(voters.Others, id)
+	})
+	sp := &spread{needed: voters.CountNeeded(), puts: make(chan error, len(bodies)), pending: len(bodies)}
 	for _, s := range bodies {
-		if len(members) > 0 {
-			sp.pushes = append(sp.pushes, w.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, members))
+		if len(voters.Others) > 0 {
+			sp.pushes = append(sp.pushes, w.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, voters.Others))
+		}
+		if len(nonVoters) > 0 {
+			w.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, nonVoters) // no write waits for them
 		}
 		go func() { sp.puts <- w.cfg.Bodies.Put(ctx, g, s.ref.ID, s.data) }()
 	}
@@ -230,16 +242,15 @@ func (sp *spread) waitLocal() error {
 	return sp.failed
 }
 
-// waitMajority waits until a majority of the group's members, this node among
-// them, has the bodies durably. It gives up early, without an error, when the
+// waitMajority waits until this node and a majority of the group's voters
+// have the bodies durably. It gives up early, without an error, when the
 // pushes will not get that far: the members may still pull.
 func (sp *spread) waitMajority(ctx context.Context) error {
 	if err := sp.waitLocal(); err != nil {
 		return err
 	}
-	need := (sp.others + 1) / 2 // besides this node
 	for _, p := range sp.pushes {
-		if err := p.Wait(ctx, need); err != nil && ctx.Err() != nil {
+		if err := p.Wait(ctx, sp.needed); err != nil && ctx.Err() != nil {
 			return err
 		}
 	}

@@ -280,7 +280,7 @@ func (n *node) start() (err error) {
 		defer slow.Unlock()
 		return time.Duration(rng.Int64N(int64(w.plan.slow)))
 	}}, "bodies", p.jour, body.Options{
-		Fatal: fatal, Live: live{p}, Peers: p.port, Members: p.others, SegmentSize: 16 << 10,
+		Fatal: fatal, Live: live{p}, Peers: p.port, Members: p.others, Voters: p.listVoters, SegmentSize: 16 << 10,
 		DiskUsage: n.usage,
 	}); err != nil {
 		return err
@@ -316,7 +316,7 @@ func (n *node) start() (err error) {
 	runner := job.Runner{Log: slog.New(slog.DiscardHandler)}
 	p.bg.Go(func() { <-runner.Start(p.ctx, job.Job{Step: p.bodies.ReclaimAll}, job.Job{Step: p.bodies.AskReports}) })
 	p.writer = commit.New(commit.Config{
-		Groups: groups, Members: p.others, Bodies: p.bodies, Lookup: p.look, Ring: w.ring,
+		Groups: groups, Members: p.others, Voters: p.listVoters, Bodies: p.bodies, Lookup: p.look, Ring: w.ring,
 		Directory: p.dir, Mail: groups.mail, Timeout: time.Second, Now: n.now,
 	})
 	p.fresh.Store(n.joining.Load())
@@ -396,6 +396,13 @@ func (p *proc) reconcile() {
 			p.n.w.violation("node %d: bodies not compared with the state: %v", p.n.i, err)
 		}
 	})
+}
+
+func (p *proc) listVoters(cluster.GroupID) cluster.Voters {
+	if p.group == nil {
+		return cluster.Voters{}
+	}
+	return p.group.Voters()
 }
 
 // others lists the other members of the group.

@@ -127,16 +127,11 @@ func (n *Node) stopSuperseded(by string) {
 // heardWithin is a little more than the time between two pings of the transport.
 const heardWithin = 4 * time.Second
 
-// hearsMajority reports whether this node and those that it has just heard are most of the members.
+// hearsMajority reports whether this node and those that it has just heard include most of the voters.
 func (n *Node) hearsMajority() bool {
-	others := n.listOtherNodes()
-	heard := 1
-	for _, id := range others {
-		if time.Since(n.port.Peer(id).LastContact) < heardWithin {
-			heard++
-		}
-	}
-	return 2*heard > len(others)+1
+	return n.listVoters(cluster.Directory).HasMajority(true, func(id cluster.NodeID) bool {
+		return time.Since(n.port.Peer(id).LastContact) < heardWithin
+	})
 }
 
 // isPeerAbsent reports whether a call failed because the other node is down, behind or too old for it.

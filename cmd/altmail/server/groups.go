@@ -142,6 +142,9 @@ func (n *Node) otherMembers(g cluster.GroupID) []cluster.NodeID {
 	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })
 }
 
+// listVoters returns the voters of a group. The stores get it before n.node exists.
+func (n *Node) listVoters(g cluster.GroupID) cluster.Voters { return n.node.Voters(g) }
+
 // listOtherNodes lists the other members of the cluster.
 func (n *Node) listOtherNodes() []cluster.NodeID { return n.otherMembers(cluster.Directory) }
 

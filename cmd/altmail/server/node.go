@@ -186,6 +186,7 @@ func (n *Node) createMailAPI() error {
 	n.commit = commit.New(commit.Config{
 		Groups:       n.node,
 		Members:      n.otherMembers,
+		Voters:       n.listVoters,
 		Bodies:       n.offload,
 		Lookup:       n.lookup,
 		Ring:         n.ring,

@@ -83,6 +83,7 @@ func (n *Node) openBodies() error {
 		Live:        n.states,
 		Peers:       n.port,
 		Members:     n.otherMembers,
+		Voters:      n.listVoters,
 		IsSick:      n.isSick,
 		Logger:      n.log,
 		EraseAfter:  eraseAfter,
