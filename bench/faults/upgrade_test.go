@@ -20,7 +20,7 @@ import (
 )
 
 // releasedLevel is the feature level of the program without build tags.
-const releasedLevel = 2
+const releasedLevel = 3
 
 // nextLevelTag builds a program of the next feature level. In a group of that level, its
 // deliveries use a command that sets \Flagged and that stops the released program.

@@ -131,6 +131,8 @@ func samples() map[string]*pb.Command {
 		"set_level":    {Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: 1}}},
 		"put_node": {Op: &pb.Command_PutNode{PutNode: &pb.PutNode{Id: fillBytes(1, 16), Name: "one", Address: "192.0.2.1:4050",
 			PublicKey: []byte("key"), Level: 1, ExpectNew: true, Leaving: true}}},
+		"put_node_labeled": {Op: &pb.Command_PutNode{PutNode: &pb.PutNode{Id: fillBytes(1, 16), Name: "one", Address: "192.0.2.1:4050",
+			PublicKey: []byte("key"), Level: 3, Site: "oslo"}}},
 		"remove_node":   {Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: fillBytes(1, 16), Stolen: true}}},
 		"put_token":     {Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: fillBytes(1, 16), Verifier: []byte("v"), Expires: 7}}},
 		"remove_token":  {Op: &pb.Command_RemoveToken{RemoveToken: &pb.RemoveToken{Id: fillBytes(1, 16)}}},

@@ -153,6 +153,9 @@ func checkNode(n *pb.PutNode) error {
 	if err := checkBetween("node address", len(n.GetAddress()), 1, 255); err != nil {
 		return err
 	}
+	if err := checkBetween("site", len(n.GetSite()), 0, 255); err != nil {
+		return err
+	}
 	return checkMaxLength("public key", n.GetPublicKey(), MaxVerifier)
 }
 

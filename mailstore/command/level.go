@@ -18,6 +18,15 @@ func requiredLevel(c *pb.Command) uint32 {
 	return level
 }
 
+// findReleasedLevel returns the feature level that introduced c's operation and the fields that it
+// uses. This is the only place with that rule: Encode applies it to every command.
+func findReleasedLevel(c *pb.Command) uint32 {
+	if c.GetPutNode().GetSite() != "" {
+		return 3
+	}
+	return 1
+}
+
 // ReadLevel returns the feature level of an encoded command without decoding the rest. Encode
 // writes the level first. ReadLevel returns 0 if b does not begin with a level.
 func ReadLevel(b []byte) uint32 {

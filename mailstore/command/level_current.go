@@ -8,11 +8,10 @@ import pb "altmail.se/altmail/mailstore/command/commandpb"
 // that a machine needs to execute it. A machine that meets a higher one stops (R22).
 //
 // Level 2 adds no command. It says that all members read the longer payment references.
-const Level = 2
+// Level 3 adds the site of a node.
+const Level = 3
 
-// operationLevel returns the feature level that introduced c's operation and the fields that it
-// uses. This is the only place with that rule: Encode applies it to every command.
-func operationLevel(*pb.Command) uint32 { return 1 }
+func operationLevel(c *pb.Command) uint32 { return findReleasedLevel(c) }
 
 // UseNewestForm rewrites a delivery in the newest form that a group at the given level knows.
 // So far there is one form.

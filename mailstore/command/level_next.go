@@ -11,7 +11,7 @@ import (
 )
 
 // Level is one above that of the released program.
-const Level = 3
+const Level = 4
 
 func operationLevel(c *pb.Command) uint32 {
 	for _, to := range c.GetDeliver().GetTo() {
@@ -19,7 +19,7 @@ func operationLevel(c *pb.Command) uint32 {
 			return Level
 		}
 	}
-	return 1
+	return findReleasedLevel(c)
 }
 
 // UseNewestForm flags the messages of a delivery if the group has reached Level.

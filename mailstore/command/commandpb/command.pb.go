@@ -5098,8 +5098,9 @@ type PutNode struct {
 	PublicKey []byte                 `protobuf:"bytes,4,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"` // SubjectPublicKeyInfo of its node certificate
 	Level     uint32                 `protobuf:"varint,5,opt,name=level,proto3" json:"level,omitempty"`                         // newest feature level it supports
 	// expect_new: it joins, id and name must be new; else the id must be there.
-	ExpectNew     bool `protobuf:"varint,6,opt,name=expect_new,json=expectNew,proto3" json:"expect_new,omitempty"`
-	Leaving       bool `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	ExpectNew     bool   `protobuf:"varint,6,opt,name=expect_new,json=expectNew,proto3" json:"expect_new,omitempty"`
+	Leaving       bool   `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	Site          string `protobuf:"bytes,8,opt,name=site,proto3" json:"site,omitempty"` // from level 3
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5181,6 +5182,13 @@ func (x *PutNode) GetLeaving() bool {
 		return x.Leaving
 	}
 	return false
+}
+
+func (x *PutNode) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
 }
 
 type RemoveNode struct {
@@ -8655,7 +8663,7 @@ const file_command_proto_rawDesc = "" +
 	"\n" +
 	"\x06DELETE\x10\x03\" \n" +
 	"\bSetLevel\x12\x14\n" +
-	"\x05level\x18\x01 \x01(\rR\x05level\"\xb5\x01\n" +
+	"\x05level\x18\x01 \x01(\rR\x05level\"\xc9\x01\n" +
 	"\aPutNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -8665,7 +8673,8 @@ const file_command_proto_rawDesc = "" +
 	"\x05level\x18\x05 \x01(\rR\x05level\x12\x1d\n" +
 	"\n" +
 	"expect_new\x18\x06 \x01(\bR\texpectNew\x12\x18\n" +
-	"\aleaving\x18\a \x01(\bR\aleaving\"4\n" +
+	"\aleaving\x18\a \x01(\bR\aleaving\x12\x12\n" +
+	"\x04site\x18\b \x01(\tR\x04site\"4\n" +
 	"\n" +
 	"RemoveNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x16\n" +

@@ -239,7 +239,7 @@ func (m *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
 	// Members admit each other by this row before any group can hold an election, so it
 	// must survive a power loss without help from other nodes.
 	t.Sync = true
-	n := NodeRow{Name: c.Name, Address: c.Address, PublicKey: c.PublicKey, Level: c.Level, Leaving: c.Leaving}
+	n := NodeRow{Name: c.Name, Address: c.Address, PublicKey: c.PublicKey, Level: c.Level, Leaving: c.Leaving, Site: c.Site}
 	_, err = t.Put(key, at, n.encode(nil))
 	return machine.Code(pb.Code_OK), err
 }

@@ -60,24 +60,47 @@ type NodeRow struct {
 	PublicKey []byte // SubjectPublicKeyInfo of its certificate
 	Level     uint32 // newest feature level it supports
 	Leaving   bool
+	Site      string // may be empty
+}
+
+// nodeWithSite is the version of a NodeRow that has a site, from feature level 3.
+const nodeWithSite = 2
+
+func (n *NodeRow) findVersion() byte {
+	if n.Site != "" {
+		return nodeWithSite
+	}
+	return machine.RowVersion
 }
 
 func (n *NodeRow) encode(b []byte) []byte {
-	b = append(b, machine.RowVersion)
+	b = append(b, n.findVersion())
 	b = machine.PutBytes(b, []byte(n.Name))
 	b = machine.PutBytes(b, []byte(n.Address))
 	b = machine.PutBytes(b, n.PublicKey)
 	b = machine.PutUint(b, uint64(n.Level))
-	return machine.PutBool(b, n.Leaving)
+	b = machine.PutBool(b, n.Leaving)
+	if n.Site != "" {
+		b = machine.PutBytes(b, []byte(n.Site))
+	}
+	return b
 }
 
 func (n *NodeRow) decode(v []byte) error {
-	d := machine.Decode(v)
+	d := machine.Decoder{Rest: v}
+	version := d.Byte()
 	n.Name = string(d.Bytes())
 	n.Address = string(d.Bytes())
 	n.PublicKey = d.Bytes()
 	n.Level = d.Uint32()
 	n.Leaving = d.Bool()
+	n.Site = ""
+	if version == nodeWithSite {
+		n.Site = string(d.Bytes())
+	}
+	if version != n.findVersion() {
+		d.Fail()
+	}
 	return d.Done("node")
 }
 

@@ -24,6 +24,8 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		"share": {Row: &ShareRow{Version: 300}, Empty: &ShareRow{}},
 		"node": {Row: &NodeRow{Name: "one", Address: "192.0.2.1:4050", PublicKey: []byte("key"), Level: 1, Leaving: true},
 			Empty: &NodeRow{}},
+		"node_site": {Row: &NodeRow{Name: "one", Address: "192.0.2.1:4050", PublicKey: []byte("key"), Level: 3, Site: "oslo"},
+			Empty: &NodeRow{}},
 		"token":  {Row: &TokenRow{Verifier: []byte("v"), Expires: 6, PublicKey: []byte("key")}, Empty: &TokenRow{}},
 		"record": {Row: &RecordRow{Version: 2, Value: []byte("value")}, Empty: &RecordRow{}},
 		"directory_account": {Row: &AccountRow{Group: 3, Status: pb.AccountStatus_ACTIVE, WrappedKeys: []byte("keys"), QuotaBytes: 1, QuotaMessages: 2,
