@@ -146,18 +146,19 @@ func (m *Manager) describeForming(ctx context.Context, g cluster.GroupID) (strin
 	if _, led := r.Leader(); !led {
 		return "the group to elect a leader", nil
 	}
-	voters := 0
 	for _, n := range nodes {
 		gr, _ := reports[n.ID].FindGroup(g)
 		at := slices.IndexFunc(servers, func(s Server) bool { return s.ID == gr.ServerID })
 		if at < 0 || !hasCaughtUp(gr, own) || gr.Applied < own.Applied {
 			return fmt.Sprintf("node %s to join the group", n.Name), nil
 		}
-		if servers[at].Voter {
-			voters++
-		}
 	}
-	if voters < min(len(nodes), MaxVoters) || len(servers) > len(nodes) {
+	census, err := m.takeCensus(r, nodes, reports)
+	if err != nil {
+		return "", err
+	}
+	chosen := census.chooseVoters()
+	if slices.ContainsFunc(census, func(s Standing) bool { return s.Voter != chosen[s.Node] }) || len(servers) > len(nodes) {
 		return "the group to update its voters", nil
 	}
 	if want := m.Levels.Level(cluster.Directory); level < want {
@@ -191,21 +192,6 @@ func (m *Manager) hostFormingGroups(ctx context.Context) error {
 		err = errors.Join(err, m.Host.EnsureGroup(g, voters...))
 	}
 	return err
-}
-
-// isAwaitedVoter reports whether a forming group has no majority until a node starts it. The node
-// needs the directory for that.
-func (m *Manager) isAwaitedVoter(id cluster.NodeID, report NodeReport) (bool, error) {
-	forming, err := m.Store.FormingGroups()
-	if err != nil {
-		return false, err
-	}
-	for g, voters := range forming {
-		if _, hosts := report.FindGroup(g); !hosts && len(voters) == 2 && slices.Contains(voters, id) {
-			return true, nil
-		}
-	}
-	return false, nil
 }
 
 // awaitFormingGroups waits until the members that answer run the groups that are being added,

@@ -37,19 +37,20 @@ func TestGroupLimit(t *testing.T) {
 	}
 }
 
-// One of two first voters that begins to leave stays in the directory until it runs the group.
+// One of two first voters that begins to leave stays in the directory until it has left the group.
 func TestLeaveBeforeFormingGroupStarts(t *testing.T) {
 	w := newWorld(t, 1)
 	nodes := w.cluster(2)
 	w.forming = map[cluster.GroupID][]cluster.NodeID{2: {nodes[0].id, nodes[1].id}}
 	w.conf[2] = &conf{servers: slices.Clone(w.conf[1].servers)}
 	w.row(nodes[1].id, func(n *Node) { n.Leaving = true })
-	for _, want := range []int{2, 1} {
+	for _, want := range []int{2, 2, 1} {
 		if err := errors.Join(nodes[0].step(), nodes[1].step()); err != nil {
 			t.Fatal(err)
 		}
 		if got := w.conf[cluster.Directory].servers; len(got) != want {
 			t.Fatalf("the directory has %v, want %d servers", got, want)
 		}
+		w.conf[2].leader = nodes[0].id // both run the group now
 	}
 }

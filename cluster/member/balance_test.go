@@ -45,7 +45,7 @@ func TestPreferred(t *testing.T) {
 		{name: "lags", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Applied = 10 }, want: 3},
 		{name: "alarms", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Alarm = "bad" }, want: 3},
 		{name: "began anew", g: 1, set: func(w *world) { w.on[nid(2)].inc[1] = 2 }, want: 3},
-		{name: "port closed to one", g: 1, set: func(w *world) { w.on[nid(3)].m.unreachable.Store(&[]cluster.NodeID{nid(2)}) }, want: 1},
+		{name: "port closed to one", g: 1, set: func(w *world) { w.on[nid(3)].m.silences.Store(&map[cluster.NodeID]time.Duration{nid(2): outageGrace}) }, want: 1},
 		{name: "was sick", g: 1, set: func(w *world) { w.doubt(2) }, want: 3},
 		{name: "a doubt removes no leader", g: 3, set: func(w *world) { w.doubt(1) }, want: 1},
 		{name: "full disk", g: 1, set: func(w *world) { w.ail(2) }, want: 3},

@@ -25,6 +25,13 @@ var (
 		Remedy:        "Check the firewalls, the route and `cluster.advertise` with `altmail config check`.",
 		ComparesNodes: true,
 	})
+	// LeaveWaiting is also printed by the command that waits.
+	LeaveWaiting = condition.Define(condition.Kind{
+		Code:     "leave_waiting",
+		Severity: condition.Note,
+		Meaning:  "A node leaves as soon as its successor holds all mail. It serves until then.",
+		Remedy:   "Wait, or interrupt `altmail cluster leave`, and the node stays.",
+	})
 	cloneRefused = condition.Define(condition.Kind{
 		Code:     "clone_refused",
 		Severity: condition.Problem,

@@ -71,7 +71,7 @@ func TestPreferredByDistance(t *testing.T) {
 		{name: "all disks full", d: nordic, leader: 1, want: 2, far: true, set: func(w *world) { w.ail(1, 2, 3) }},
 		{name: "wrong clock", d: nordic, leader: 1, want: 3, far: true, set: func(w *world) { shiftClock(w, 2) }},
 		{name: "leaving and suspect", d: nordic, leader: 1, want: 1, set: func(w *world) { w.nodes[1].Leaving, w.on[nid(3)].say[3].Alarm = true, "copy" }},
-		{name: "closed port", d: nordic, leader: 2, want: 1, set: func(w *world) { w.on[nid(3)].m.unreachable.Store(&[]cluster.NodeID{nid(2)}) }},
+		{name: "closed port", d: nordic, leader: 2, want: 1, set: func(w *world) { w.on[nid(3)].m.silences.Store(&map[cluster.NodeID]time.Duration{nid(2): outageGrace}) }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w := newWorld(t, 3)

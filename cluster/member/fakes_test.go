@@ -40,11 +40,12 @@ type world struct {
 
 // conf is the configuration of one group.
 type conf struct {
-	servers []Server
-	leader  cluster.NodeID
-	term    uint64
-	commit  uint64
-	failing error // of every change
+	servers   []Server
+	leader    cluster.NodeID
+	term      uint64
+	commit    uint64
+	failing   error // of every change
+	isPending bool  // servers is not committed
 }
 
 // fakeNode is one node: Peers, Host and what its replicas say.
@@ -298,6 +299,19 @@ func (r fakeReplica) Promote(_ context.Context, id string) error {
 		}
 		return nil
 	})
+}
+
+func (r fakeReplica) Demote(_ context.Context, id string) error {
+	return r.change("demote "+short(id), func(c *conf) error {
+		c.servers[slices.IndexFunc(c.servers, func(s Server) bool { return s.ID == id })].Voter = false
+		return nil
+	})
+}
+
+func (r fakeReplica) IsConfigurationCommitted() bool {
+	r.f.w.mu.Lock()
+	defer r.f.w.mu.Unlock()
+	return !r.f.w.conf[r.g].isPending
 }
 
 func (r fakeReplica) Remove(_ context.Context, id string) error {

@@ -12,100 +12,6 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// An operator can accept these risks by name.
-const (
-	RiskQuorum  = "lose-quorum" // the rest could not commit any more
-	RiskCopies  = "lose-copies" // the rest may not hold every body
-	RiskOneCopy = "one-copy"    // a single node would hold all mail
-)
-
-// checkRemovalRisk refuses to remove a node from groups (nil: all) if the remaining voters would
-// lack a reachable quorum, or a majority that holds every body (R12). Voters that are
-// already leaving count as gone, so concurrent departures are checked together.
-func (m *Manager) checkRemovalRisk(
-	ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string,
-) error {
-	if groups == nil {
-		if err := m.awaitFormingGroups(ctx); err != nil {
-			return err
-		}
-	}
-	nodes, err := m.Store.Nodes()
-	if err != nil {
-		return err
-	}
-	reports := m.Reports(ctx)
-	for _, r := range m.Host.Replicas() {
-		if groups != nil && !slices.Contains(groups, r.ID()) {
-			continue
-		}
-		servers, err := r.Servers()
-		if err != nil {
-			return err
-		}
-		rest := countRemainingVoters(r.ID(), servers, leaving, nodes, reports)
-		if err := rest.checkMajority(r.ID(), accepted); err != nil {
-			return err
-		}
-		// Only for leave and evict: a replica that is removed from one group returns.
-		votes := slices.ContainsFunc(servers, func(s Server) bool { return s.Voter && s.Node == leaving })
-		acceptsOneCopy := slices.Contains(accepted, RiskOneCopy) || slices.Contains(accepted, RiskCopies)
-		if groups == nil && votes && rest.voters == 1 && !acceptsOneCopy {
-			return fmt.Errorf("%w: one node would hold the only copy of all mail, "+
-				"and a failure of its disk would lose it. Add a node first, or give --accept-risk=%s",
-				cluster.ErrRefused, RiskOneCopy)
-		}
-	}
-	return nil
-}
-
-// remainingVoters counts the voters of a group that stay when a node leaves.
-type remainingVoters struct {
-	voters   int
-	up       int // those that answer
-	complete int // those that answer and hold every body
-}
-
-// checkMajority returns cluster.ErrQuorum if too few of the voters are up or complete, unless the
-// operator has accepted that risk.
-func (r remainingVoters) checkMajority(g cluster.GroupID, accepted []string) error {
-	need := r.voters/2 + 1
-	if r.voters == 0 && !slices.Contains(accepted, RiskQuorum) {
-		return fmt.Errorf("%w: it is the only voter of group %s", cluster.ErrQuorum, g)
-	}
-	if r.up < need && !slices.Contains(accepted, RiskQuorum) {
-		return fmt.Errorf("%w: group %s would have %d of %d voters running and needs %d "+
-			"(--accept-risk=%s to do it anyway)", cluster.ErrQuorum, g, r.up, r.voters, need, RiskQuorum)
-	}
-	if r.complete < need && !slices.Contains(accepted, RiskCopies) {
-		return fmt.Errorf("%w: group %s would have %d of %d voters with every body and needs %d "+
-			"(--accept-risk=%s to do it anyway)", cluster.ErrQuorum, g, r.complete, r.voters, need, RiskCopies)
-	}
-	return nil
-}
-
-// countRemainingVoters counts what remains of a group without the leaving node.
-func countRemainingVoters(
-	g cluster.GroupID, servers []Server, leaving cluster.NodeID, nodes []Node, reports map[cluster.NodeID]NodeReport,
-) remainingVoters {
-	var rest remainingVoters
-	for _, s := range servers {
-		if !s.Voter || s.Node == leaving || !isStayingMember(nodes, s.Node) {
-			continue
-		}
-		rest.voters++
-		gr, ok := reports[s.Node].FindGroup(g)
-		if !ok || gr.ServerID != s.ID {
-			continue
-		}
-		rest.up++
-		if gr.Complete {
-			rest.complete++
-		}
-	}
-	return rest
-}
-
 // Reports asks every member what it hosts; those that do not answer within a
 // second are missing.
 func (m *Manager) Reports(ctx context.Context) map[cluster.NodeID]NodeReport {
@@ -145,52 +51,72 @@ func (m *Manager) collectReports(ctx context.Context, nodes []Node) map[cluster.
 	return out
 }
 
-// Leave takes this node out of its cluster: it drains, gives its leadership
-// away, waits until no group counts it, and leaves the member store. The node must
-// stop afterwards and never start again on this data.
-func (m *Manager) Leave(ctx context.Context, accepted []string) error {
+// leaveTimeout bounds a leave from the moment at which it no longer waits for a successor.
+const leaveTimeout = time.Minute
+
+// Leave takes this node out of its cluster, and returns what the rest survives. It first waits, for as
+// long as ctx lasts, for a successor that is still copying. Then it drains, gives its leadership away,
+// serves each group until that has committed its removal, and leaves the member store. The node must stop
+// afterwards and never start again on this data.
+func (m *Manager) Leave(ctx context.Context, accepted []string) (Outlook, error) {
 	if syncErr := m.Store.Sync(ctx); syncErr != nil {
 		// An earlier leave request may have committed although its reply was lost. The
 		// node is then in no group and cannot read the directory, and there is no risk to
 		// check.
-		if !m.isInNoGroup(ctx) {
-			return syncErr
+		if !m.hasLeftAllGroups(ctx, m.Self) {
+			return Outlook{}, syncErr
 		}
 		if err := m.Host.Drain(ctx); err != nil {
-			return fmt.Errorf("drain: %w", err)
+			return Outlook{}, fmt.Errorf("drain: %w", err)
 		}
-		return m.finishLeave(ctx)
+	} else if err := m.beginLeave(ctx, accepted); err != nil {
+		return Outlook{}, err
 	}
-	nodes, err := m.Store.Nodes()
+
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+	if err := m.pollUntil(ctx, func() bool { return m.hasLeftAllGroups(ctx, m.Self) }); err != nil {
+		return Outlook{}, fmt.Errorf("this node has not left all groups yet; keep it running, and run the command again: %w", err)
+	}
+	s, err := m.surveyGroups(ctx)
+	if err != nil {
+		return Outlook{}, err
+	}
+	return s.predictOutlook(m.Self), m.finishLeave(ctx)
+}
+
+// beginLeave marks this node as leaving, once the cluster can spare it.
+func (m *Manager) beginLeave(ctx context.Context, accepted []string) error {
+	if _, err := m.Lookup(m.Self.String()); errors.Is(err, ErrNoNode) {
+		return ErrRemoved
+	}
+	s, err := m.awaitSuccessors(ctx)
 	if err != nil {
 		return err
 	}
-	self, ok := findNode(nodes, m.Self)
-	if !ok {
-		return ErrRemoved
-	}
-	if err := m.checkRemovalRisk(ctx, m.Self, nil, accepted); err != nil {
+	if err := s.checkRemovalRisk(m.Self, accepted); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
 	if err := m.Host.Drain(ctx); err != nil {
 		return fmt.Errorf("drain: %w", err)
 	}
-	self.Leaving = true
-	if err := m.Store.PutNode(ctx, self, false); err != nil {
+	if err := m.changeNode(ctx, m.Self, func(n *Node) { n.Leaving = true }); err != nil {
 		return fmt.Errorf("%w; this node no longer accepts clients and may be leaving: run the command again", err)
 	}
 	// Another may have begun to leave since the check above. Now each of them
 	// sees the other.
-	if err := m.checkRemovalRisk(ctx, m.Self, nil, accepted); err != nil {
-		self.Leaving = false
-		undoErr := m.Store.PutNode(ctx, self, false)
+	s, err = m.surveyGroups(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.checkRemovalRisk(m.Self, accepted); err != nil {
+		undoErr := m.changeNode(ctx, m.Self, func(n *Node) { n.Leaving = false })
 		return errors.Join(fmt.Errorf("%w; this node stays, restart it to serve clients again", err), undoErr)
 	}
 	m.Kick()
-	if err := m.pollUntil(ctx, func() bool { return m.isInNoGroup(ctx) }); err != nil {
-		return fmt.Errorf("this node has not left all groups yet; run the command again: %w", err)
-	}
-	return m.finishLeave(ctx)
+	return nil
 }
 
 // finishLeave is the last step of leaving: no group counts this node any more.
@@ -238,40 +164,46 @@ func (m *Manager) requestRemoval(ctx context.Context) error {
 	return last
 }
 
-// isInNoGroup asks the leaders of all groups whether they still count this node.
-func (m *Manager) isInNoGroup(ctx context.Context) bool {
+// hasLeftAllGroups reports whether every group has committed a configuration without a node.
+func (m *Manager) hasLeftAllGroups(ctx context.Context, id cluster.NodeID) bool {
 	reports := m.Reports(ctx)
+	return m.hasLeftGroup(ctx, id, cluster.Directory, reports) && m.hasLeftMailGroups(ctx, id, reports)
+}
+
+// hasLeftMailGroups is hasLeftAllGroups without the directory. It includes the groups that are forming.
+func (m *Manager) hasLeftMailGroups(ctx context.Context, id cluster.NodeID, reports map[cluster.NodeID]NodeReport) bool {
+	// In this order, a group that becomes ready meanwhile is in both lists.
+	forming, formingErr := m.Store.FormingGroups()
 	groups, err := m.Store.Groups()
-	if err != nil {
+	if err := errors.Join(formingErr, err); err != nil {
+		m.Log.Warn("could not read the list of groups", "err", err)
 		return false
 	}
-	forming, err := m.Store.FormingGroups()
-	if err != nil {
-		return false
-	}
-	groups = append(groups, cluster.Directory)
-	groups = slices.AppendSeq(groups, maps.Keys(forming))
-	for _, g := range groups {
-		leaders, counting := 0, 0
-		for id, rep := range reports {
-			gr, ok := rep.FindGroup(g)
-			if !ok || !gr.Leads || id == m.Self {
-				continue
-			}
-			var counted bool
-			cctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
-			err := m.callNode(cctx, id, "counts", countsArg{g, m.Self}, &counted)
-			cancel()
-			leaders++
-			if err != nil || counted {
-				counting++
-			}
-		}
-		if leaders == 0 || counting > 0 {
+	for _, g := range slices.AppendSeq(groups, maps.Keys(forming)) {
+		if !m.hasLeftGroup(ctx, id, g, reports) {
 			return false
 		}
 	}
 	return true
+}
+
+// hasLeftGroup reports whether a group has a leader, and no node that claims to lead it counts a node.
+func (m *Manager) hasLeftGroup(
+	ctx context.Context, id cluster.NodeID, g cluster.GroupID, reports map[cluster.NodeID]NodeReport,
+) (hasLeft bool) {
+	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
+	defer cancel()
+	for leader, report := range reports {
+		if gr, _ := report.FindGroup(g); !gr.Leads || leader == id {
+			continue
+		}
+		var isCounted bool
+		if err := m.callNode(ctx, leader, "counts", countsArg{g, id}, &isCounted); err != nil || isCounted {
+			return false
+		}
+		hasLeft = true
+	}
+	return hasLeft
 }
 
 type countsArg struct {
@@ -327,99 +259,54 @@ func (m *Manager) Lookup(nameOrID string) (Node, error) {
 
 // Evict takes a dead or stolen node out of the cluster: its key is admitted no
 // more at once, its connections are cut, and the groups stop counting it.
-func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accepted []string) (Node, error) {
+// It returns the node, and what the rest survives.
+func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accepted []string) (Node, Outlook, error) {
 	if err := m.Store.Sync(ctx); err != nil {
-		return Node{}, err
+		return Node{}, Outlook{}, err
 	}
 	n, err := m.Lookup(nameOrID)
 	if err != nil {
-		return Node{}, err
+		return Node{}, Outlook{}, err
 	}
 	if n.ID == m.Self {
-		return n, fmt.Errorf("%w: a node does not evict itself; use leave, or evict it from another node", cluster.ErrRefused)
+		return n, Outlook{}, fmt.Errorf("%w: a node does not evict itself; use leave, or evict it from another node", cluster.ErrRefused)
 	}
-	if err := m.checkRemovalRisk(ctx, n.ID, nil, accepted); err != nil {
-		return n, err
+	s, err := m.surveyGroups(ctx)
+	if err != nil {
+		return n, Outlook{}, err
+	}
+	if err := s.checkRemovalRisk(n.ID, accepted); err != nil {
+		return n, Outlook{}, err
 	}
 	uncounted := func() bool {
 		for _, r := range m.Host.Replicas() {
 			servers, err := r.Servers()
-			if err != nil || slices.ContainsFunc(servers, func(s Server) bool { return s.Node == n.ID }) {
+			if err != nil || hasReplica(servers, n.ID) {
 				return false
 			}
 		}
-		return true
+		return m.hasLeftAllGroups(ctx, n.ID)
 	}
-	needed, err := m.isVoteNeeded(ctx, n.ID)
-	if err != nil {
-		return n, err
-	}
-	if needed {
+	if s.isVoteNeeded(n.ID) {
 		// Disconnecting it now would break the majority that must commit its removal.
-		n.Leaving = true
-		if err := m.Store.PutNode(ctx, n, false); err != nil {
-			return n, err
+		if err := m.changeNode(ctx, n.ID, func(n *Node) { n.Leaving = true }); err != nil {
+			return n, Outlook{}, err
 		}
 		m.Kick()
 		if err := m.pollUntil(ctx, uncounted); err != nil {
-			return n, fmt.Errorf("not evicted yet, a group still needs its vote; give the command again: %w", err)
+			return n, Outlook{}, fmt.Errorf("not evicted yet, a group still needs its vote; give the command again: %w", err)
 		}
 	}
 	if err := m.Store.RemoveNode(ctx, n.ID, stolen); err != nil {
-		return n, err
+		return n, Outlook{}, err
 	}
 	m.Kick()
 	m.Host.Disconnect(n.ID)
 	// Report success only after the leaders have removed it from their groups.
 	if err := m.pollUntil(ctx, uncounted); err != nil {
-		return n, fmt.Errorf("evicted, but a group still counts it: %w", err)
+		return n, Outlook{}, fmt.Errorf("evicted, but a group still counts it: %w", err)
 	}
-	return n, nil
-}
-
-// isVoteNeeded reports whether a group has a majority only with this node's vote, and
-// would have one of its own as soon as it does not count the node any more: one of
-// two voters, or of four when another is down.
-func (m *Manager) isVoteNeeded(ctx context.Context, id cluster.NodeID) (bool, error) {
-	reports := m.Reports(ctx)
-	needed := false
-	for _, r := range m.Host.Replicas() {
-		servers, err := r.Servers()
-		if err != nil {
-			return false, err
-		}
-		if !slices.ContainsFunc(servers, func(s Server) bool { return s.Voter && s.Node == id }) {
-			continue
-		}
-		voters, othersUp := countVotersBeside(id, r.ID(), servers, reports)
-		majorityWith := voters/2 + 1
-		majorityWithout := (voters-1)/2 + 1
-		if othersUp < majorityWithout {
-			return false, nil // no order of steps keeps a majority; the operator has accepted that
-		}
-		if othersUp < majorityWith {
-			needed = true
-		}
-	}
-	return needed, nil
-}
-
-// countVotersBeside returns the number of all voters of a group, and of those that answer from
-// other nodes than id.
-func countVotersBeside(
-	id cluster.NodeID, g cluster.GroupID, servers []Server, reports map[cluster.NodeID]NodeReport,
-) (voters, othersUp int) {
-	for _, s := range servers {
-		if !s.Voter {
-			continue
-		}
-		voters++
-		report, ok := reports[s.Node].FindGroup(g)
-		if s.Node != id && ok && report.ServerID == s.ID {
-			othersUp++
-		}
-	}
-	return voters, othersUp
+	return n, s.predictOutlook(n.ID), nil
 }
 
 // Transfer hands leadership of a group (nil: of all) to a node, or, without one,

@@ -43,7 +43,6 @@ func TestRisk(t *testing.T) {
 		n        int
 		set      func(*world)
 		leaving  byte
-		groups   []cluster.GroupID
 		accepted []string
 		ok       bool
 		names    string // the risk that would let it pass
@@ -51,7 +50,6 @@ func TestRisk(t *testing.T) {
 		{name: "three, all well", n: 3, leaving: 3, ok: true},
 		{name: "two, all well", n: 2, leaving: 2, names: RiskOneCopy},
 		{name: "one copy accepted", n: 2, leaving: 2, accepted: []string{RiskOneCopy}, ok: true},
-		{name: "one of two replicas starts again", n: 2, leaving: 2, groups: []cluster.GroupID{1}, ok: true},
 		{name: "the dead one of three", n: 3, set: down(3), leaving: 3, ok: true},
 		{name: "a live one of three with one dead", n: 3, set: down(2), leaving: 3, names: RiskQuorum},
 		{name: "accepted", n: 3, set: down(2), leaving: 3, accepted: []string{RiskQuorum, RiskCopies}, ok: true},
@@ -63,14 +61,15 @@ func TestRisk(t *testing.T) {
 		{name: "five with two dead, one of them goes", n: 5, set: down(2, 4), leaving: 4, ok: true},
 		{name: "four with one dead", n: 4, set: down(4), leaving: 3, ok: true},
 		{name: "one of the rest is not complete", n: 3, set: bare(2), leaving: 3, names: RiskCopies},
+		{name: "none of the rest is complete", n: 3, set: bare(1, 2), leaving: 3, names: "last copy"},
 		{name: "accepted copies", n: 3, set: bare(2), leaving: 3, accepted: []string{RiskCopies}, ok: true},
 		{name: "one of the rest of five is not complete", n: 5, set: bare(2), leaving: 3, ok: true},
 		{name: "two of the rest of five are not complete", n: 5, set: bare(2, 4), leaving: 3, names: RiskCopies},
-		{name: "not complete in another group only", n: 3, set: bare(2), leaving: 3, groups: []cluster.GroupID{0}, ok: true},
 		{name: "a voter under an older incarnation does not count", n: 3,
 			set: func(w *world) { w.on[nid(2)].inc[1] = 2 }, leaving: 3, names: RiskQuorum},
-		{name: "non-voters do not count", n: 3, set: both(down(2), func(w *world) {
+		{name: "a node that is copying does not count", n: 3, set: both(down(2), func(w *world) {
 			f := w.node(7, true)
+			f.say[1].Complete = false
 			for _, c := range w.conf {
 				c.servers = append(c.servers, Server{ID: f.id.String() + ".1", Node: f.id})
 			}
@@ -88,7 +87,11 @@ func TestRisk(t *testing.T) {
 			if tc.set != nil {
 				tc.set(w)
 			}
-			err := all[0].m.checkRemovalRisk(t.Context(), nid(tc.leaving), tc.groups, tc.accepted)
+			s, err := all[0].m.surveyGroups(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = s.checkRemovalRisk(nid(tc.leaving), tc.accepted)
 			want := cluster.ErrQuorum
 			if tc.names == RiskOneCopy {
 				want = cluster.ErrRefused
@@ -134,7 +137,7 @@ func TestLeave(t *testing.T) {
 		defer cancel()
 		var wg sync.WaitGroup
 		w.run(ctx, &wg)
-		if err := all[0].m.Leave(ctx, nil); err != nil {
+		if _, err := all[0].m.Leave(ctx, nil); err != nil {
 			t.Fatal(err)
 		}
 		cancel()
@@ -158,7 +161,7 @@ func TestLeave(t *testing.T) {
 				t.Errorf("node %d: removed %d, cut %v", f.id[0], f.removed, f.cut)
 			}
 		}
-		if err := all[0].m.Leave(t.Context(), nil); !errors.Is(err, ErrRemoved) {
+		if _, err := all[0].m.Leave(t.Context(), nil); !errors.Is(err, ErrRemoved) {
 			t.Errorf("again: %v", err)
 		}
 	})
@@ -179,7 +182,7 @@ func TestLeaveTogether(t *testing.T) {
 		w.run(ctx, &wg)
 		for _, f := range all[3:] {
 			leaving.Go(func() {
-				if err := f.m.Leave(ctx, nil); err != nil {
+				if _, err := f.m.Leave(ctx, nil); err != nil {
 					t.Errorf("node %d: %v", f.id[0], err)
 				}
 			})
@@ -218,7 +221,7 @@ func TestLeaveAgain(t *testing.T) {
 			}
 			return cluster.ErrUnavailable
 		}
-		if err := all[3].m.Leave(ctx, nil); !errors.Is(err, cluster.ErrUnavailable) {
+		if _, err := all[3].m.Leave(ctx, nil); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Fatalf("the answer was not lost: %v", err)
 		}
 		var wg sync.WaitGroup
@@ -237,7 +240,7 @@ func TestLeaveAgain(t *testing.T) {
 		w.mu.Lock()
 		all[3].adrift = true // it receives no more updates
 		w.mu.Unlock()
-		if err := all[3].m.Leave(ctx, nil); err != nil {
+		if _, err := all[3].m.Leave(ctx, nil); err != nil {
 			t.Errorf("again: %v", err)
 		}
 		cancel()
@@ -283,7 +286,7 @@ func TestLeaveEndsOnlyWhenRemoved(t *testing.T) {
 				defer cancel()
 				var wg sync.WaitGroup
 				w.run(ctx, &wg)
-				err := all[4].m.Leave(ctx, nil)
+				_, err := all[4].m.Leave(ctx, nil)
 				cancel()
 				wg.Wait()
 				if _, listed := findNode(w.nodes, nid(5)); listed || err != nil {
@@ -304,7 +307,7 @@ func TestLeaveRefused(t *testing.T) {
 		w := newWorld(t, 1)
 		all := w.cluster(3)
 		set(w)
-		err := all[0].m.Leave(t.Context(), nil)
+		_, err := all[0].m.Leave(t.Context(), nil)
 		if err == nil {
 			t.Errorf("%s: left", name)
 		} else if told := strings.Contains(err.Error(), "no longer accepts clients"); told != (all[0].drained > 0) {
@@ -336,7 +339,7 @@ func TestLeaveRace(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	if err := all[0].m.Leave(ctx, nil); !errors.Is(err, cluster.ErrQuorum) {
+	if _, err := all[0].m.Leave(ctx, nil); !errors.Is(err, cluster.ErrQuorum) {
 		t.Fatalf("leave: %v", err)
 	}
 	if w.nodes[0].Leaving || all[0].local.Identity().Removed {
@@ -355,7 +358,7 @@ func TestLeaveUncounted(t *testing.T) {
 		defer cancel()
 		var wg sync.WaitGroup
 		w.run(ctx, &wg)
-		err := all[2].m.Leave(ctx, nil)
+		_, err := all[2].m.Leave(ctx, nil)
 		cancel()
 		wg.Wait()
 		if !errors.Is(err, context.DeadlineExceeded) || all[2].local.Identity().Removed {
@@ -376,7 +379,7 @@ func TestEvict(t *testing.T) {
 		defer cancel()
 		var wg sync.WaitGroup
 		w.run(ctx, &wg)
-		n, err := all[1].m.Evict(ctx, "node3", false, nil)
+		n, _, err := all[1].m.Evict(ctx, "node3", false, nil)
 		cancel()
 		wg.Wait()
 		if err != nil || n.ID != nid(3) || len(w.nodes) != 2 || len(w.conf[1].servers) != 2 {
@@ -423,7 +426,7 @@ func TestEvictNeeded(t *testing.T) {
 				defer cancel()
 				var wg sync.WaitGroup
 				w.run(ctx, &wg)
-				_, err := all[0].m.Evict(ctx, "node2", false, []string{RiskOneCopy})
+				_, _, err := all[0].m.Evict(ctx, "node2", false, []string{RiskOneCopy})
 				cancel()
 				wg.Wait()
 				if err != nil || len(w.nodes) != tc.nodes-1 || counted == tc.needed {
@@ -439,12 +442,12 @@ func TestEvictRefused(t *testing.T) {
 	all := w.cluster(3)
 	all[2].down = true
 	for who, want := range map[string]error{"node1": cluster.ErrRefused, "node2": cluster.ErrQuorum, "node9": ErrNoNode} {
-		if _, err := all[0].m.Evict(t.Context(), who, false, nil); !errors.Is(err, want) {
+		if _, _, err := all[0].m.Evict(t.Context(), who, false, nil); !errors.Is(err, want) {
 			t.Errorf("evict %s: %v, want %v", who, err, want)
 		}
 	}
 	all[0].adrift = true
-	if _, err := all[0].m.Evict(t.Context(), "node3", false, nil); !errors.Is(err, cluster.ErrUnavailable) {
+	if _, _, err := all[0].m.Evict(t.Context(), "node3", false, nil); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("cut off: %v", err)
 	}
 	if len(w.nodes) != 3 {

@@ -18,9 +18,6 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// MaxVoters is how many members vote in a group; further ones hold copies.
-const MaxVoters = 5
-
 // Node is a member as the directory records it.
 type Node struct {
 	ID        cluster.NodeID `json:"id"`
@@ -29,6 +26,7 @@ type Node struct {
 	PublicKey []byte         `json:"public_key"` // SubjectPublicKeyInfo
 	Level     uint32         `json:"level"`      // newest feature level it supported when it joined
 	Leaving   bool           `json:"leaving,omitempty"`
+	Site      string         `json:"site,omitempty"` // the last one that it has reported
 }
 
 // Token is the directory's record of a join token.
@@ -94,7 +92,10 @@ type Replica interface {
 	Servers() ([]Server, error)
 	AddNonvoter(ctx context.Context, serverID string) error
 	Promote(ctx context.Context, serverID string) error
+	Demote(ctx context.Context, serverID string) error
 	Remove(ctx context.Context, serverID string) error
+	// IsConfigurationCommitted reports whether this node leads, and has committed what Servers returns.
+	IsConfigurationCommitted() bool
 	// Transfer hands leadership to a node, or to any other for the zero id.
 	Transfer(ctx context.Context, to cluster.NodeID) error
 	Report() GroupReport
@@ -166,13 +167,15 @@ type Config struct {
 	// Address is where others reach this node now, as host:port. If it is empty, the
 	// address in the member store is right.
 	Address string
-	Local   *Local
-	Store   Store
-	Levels  Levels
-	Host    Host
-	Peers   cluster.Peers
-	Ring    *keyring.Ring
-	Log     *slog.Logger
+	// Site names the place whose nodes may fail together. It may be empty.
+	Site   string
+	Local  *Local
+	Store  Store
+	Levels Levels
+	Host   Host
+	Peers  cluster.Peers
+	Ring   *keyring.Ring
+	Log    *slog.Logger
 	// Trust, if set, is called with the name of a joining node before that node gets the
 	// cluster's keys; an error withholds them. It is also called, with refused set, for
 	// a node that knows the secret of a token bound to another node.
@@ -215,8 +218,11 @@ type Manager struct {
 	// These are the results of the last poll of the members.
 	ownRoundTrips atomic.Pointer[map[cluster.NodeID]time.Duration]
 	allRoundTrips atomic.Pointer[[]RoundTrip]
-	unreachable   atomic.Pointer[[]cluster.NodeID]
+	silences      atomic.Pointer[map[cluster.NodeID]time.Duration]
 	skew          atomic.Int64 // nanoseconds
+
+	// leaveWait is set while a leave of this node waits for a successor.
+	leaveWait atomic.Pointer[condition.Condition]
 
 	// Only run touches these.
 	shutOut int       // ticks in a row in which most members refused this node

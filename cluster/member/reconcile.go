@@ -105,6 +105,7 @@ func (m *Manager) runRound(ctx context.Context) error {
 	if len(nodes) > 0 {
 		m.disconnectRemoved(nodes)
 	}
+	m.recordNewNodes(nodes)
 	errs = append(errs, m.manageLedGroups(ctx, nodes))
 	return errors.Join(errs...)
 }
@@ -123,8 +124,7 @@ func (m *Manager) manageLedGroups(ctx context.Context, nodes []Node) error {
 		return nil
 	}
 	reports := m.Reports(ctx)
-	m.recordNewNodes(nodes)
-	errs := []error{m.raiseLevels(ctx, led, nodes, reports)}
+	errs := []error{m.raiseLevels(ctx, led, nodes, reports), m.recordSites(ctx, nodes, reports)}
 	var still []Replica
 	for _, r := range led {
 		changed, err := m.reconcileGroup(ctx, r, nodes, reports)
@@ -240,22 +240,7 @@ func (m *Manager) recordNewAddress(ctx context.Context, from cluster.NodeID, add
 			m.mu.Unlock()
 		}
 	}
-	if err := m.Store.Sync(ctx); err != nil {
-		return err
-	}
-	nodes, err := m.Store.Nodes()
-	if err != nil {
-		return err
-	}
-	n, ok := findNode(nodes, from)
-	if !ok {
-		return cluster.ErrNotMember
-	}
-	if n.Address == addr {
-		return nil
-	}
-	n.Address = addr
-	return m.Store.PutNode(ctx, n, false)
+	return m.changeNode(ctx, from, func(n *Node) { n.Address = addr })
 }
 
 // leaveForGood records that this node is no member any more and stops it.
@@ -395,189 +380,4 @@ func (m *Manager) disconnectRemoved(nodes []Node) {
 		m.Log.Info("node was removed from the cluster", "node", id)
 		m.Host.Disconnect(id)
 	}
-}
-
-// reconcileGroup makes at most one change to align the configuration of a group led here
-// with the member store, and reports whether it tried to. Removals come first. A new node
-// joins as a non-voter and is promoted once it has caught up and holds every body.
-// reports holds the nodes' recent status.
-func (m *Manager) reconcileGroup(
-	ctx context.Context, r Replica, nodes []Node, reports map[cluster.NodeID]NodeReport,
-) (changed bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
-	servers, err := r.Servers()
-	if err != nil {
-		return false, err
-	}
-	log := m.Log.With("group", r.ID())
-
-	hasReplica := slices.ContainsFunc(servers, func(s Server) bool { return s.Node == m.Self })
-	if hasReplica && !isStayingMember(nodes, m.Self) {
-		// Hand over first; the next leader does the removals. Choose a node that stays, or
-		// two leaving nodes could pass the leadership back and forth forever.
-		to, _ := preferredLeader(r.ID(), m.Self, servers, nodes, reports, r.Report())
-		log.Info("handing over leadership before leaving", "to", to)
-		return true, r.Transfer(ctx, to)
-	}
-
-	for _, s := range servers {
-		if !isStayingMember(nodes, s.Node) {
-			return true, m.removeDeparted(ctx, r, s, nodes, reports[s.Node])
-		}
-	}
-
-	if tried, err := m.advanceNewcomer(ctx, r, servers, nodes, reports); tried {
-		return true, err
-	}
-
-	// A voter that lost its log answers with another id: it must go before it
-	// can come back.
-	for _, s := range servers {
-		if !s.Voter || s.Node == m.Self {
-			continue
-		}
-		if gr, ok := reports[s.Node].FindGroup(r.ID()); ok && gr.ServerID != s.ID {
-			if err := m.checkRemovalRisk(ctx, s.Node, []cluster.GroupID{r.ID()}, nil); err != nil {
-				return false, err
-			}
-			log.Warn("removing a voter that lost its log; it will be added again", "server", s.ID)
-			return true, r.Remove(ctx, s.ID)
-		}
-	}
-	return false, nil
-}
-
-// removeDeparted removes the replica of a node that is leaving or gone. It does nothing if the
-// newest member store says that the node stays, or if a forming group still needs the node.
-func (m *Manager) removeDeparted(ctx context.Context, r Replica, s Server, nodes []Node, report NodeReport) error {
-	stays, err := m.isStaying(ctx, s.Node)
-	if err != nil {
-		return err
-	}
-	if stays {
-		return nil
-	}
-	if _, member := findNode(nodes, s.Node); member && r.ID() == cluster.Directory {
-		awaited, err := m.isAwaitedVoter(s.Node, report)
-		if err != nil {
-			return err
-		}
-		if awaited {
-			return nil
-		}
-	}
-	m.Log.Info("removing a replica", "group", r.ID(), "server", s.ID)
-	return r.Remove(ctx, s.ID)
-}
-
-// advanceNewcomer takes one member that is no voter of a group a step towards becoming one. It
-// reports whether it tried; only then can there be an error.
-func (m *Manager) advanceNewcomer(
-	ctx context.Context, r Replica, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport,
-) (tried bool, err error) {
-	log := m.Log.With("group", r.ID())
-	voters := 0
-	byNode := map[cluster.NodeID]Server{}
-	for _, s := range servers {
-		if s.Voter {
-			voters++
-		}
-		byNode[s.Node] = s
-	}
-
-	for _, n := range nodes {
-		s, inGroup := byNode[n.ID]
-		if n.Leaving || (inGroup && s.Voter) {
-			continue
-		}
-		gr, hosts := reports[n.ID].FindGroup(r.ID())
-		switch {
-		case !hosts:
-			continue // it does not answer, or does not run the group yet
-		case inGroup && gr.ServerID != s.ID:
-			// A replica that lost its log enters again under a new id.
-			log.Info("removing a replica that lost its log; it will be added again", "server", s.ID)
-			return true, r.Remove(ctx, s.ID)
-		case !inGroup:
-			stays, err := m.isStaying(ctx, n.ID)
-			if err != nil {
-				return true, err
-			}
-			if !stays {
-				return true, nil
-			}
-			log.Info("adding a replica", "server", gr.ServerID)
-			return true, r.AddNonvoter(ctx, gr.ServerID)
-		case voters < MaxVoters && hasCaughtUp(gr, r.Report()) && m.isKnownToVoters(n.ID, servers, reports):
-			log.Info("replica becomes a voter", "server", s.ID)
-			return true, r.Promote(ctx, s.ID)
-		}
-	}
-	return false, nil
-}
-
-// isStaying reports whether the newest member store lists a node as a member that is not
-// leaving. The local member store may be stale, especially after a start. Relying on it
-// could remove a needed replica or add an evicted node.
-func (m *Manager) isStaying(ctx context.Context, id cluster.NodeID) (bool, error) {
-	if err := m.Store.Sync(ctx); err != nil {
-		return false, fmt.Errorf("could not confirm the list of nodes: %w", err)
-	}
-	nodes, err := m.Store.Nodes()
-	if err != nil {
-		return false, err
-	}
-	return isStayingMember(nodes, id), nil
-}
-
-// recordNewNodes records, for each node that is new in the member store, a directory index that
-// includes it: this node's current applied index.
-func (m *Manager) recordNewNodes(nodes []Node) {
-	dir, ok := m.Host.Replica(cluster.Directory)
-	if !ok {
-		return
-	}
-	at := dir.Report().Applied
-	for id := range m.met {
-		if _, on := findNode(nodes, id); !on {
-			delete(m.met, id)
-		}
-	}
-	for _, n := range nodes {
-		if _, ok := m.met[n.ID]; !ok {
-			m.met[n.ID] = at
-		}
-	}
-}
-
-// isKnownToVoters reports whether a majority of the voters, and every reachable one, has
-// applied the node's join. Voters admit only nodes that they know. If the node were
-// promoted earlier and only such voters survived with it, they could never elect a
-// leader.
-func (m *Manager) isKnownToVoters(id cluster.NodeID, servers []Server, reports map[cluster.NodeID]NodeReport) bool {
-	at, met := m.met[id]
-	voters, know := 0, 0
-	for _, s := range servers {
-		if !s.Voter {
-			continue
-		}
-		voters++
-		d, ok := reports[s.Node].FindGroup(cluster.Directory)
-		if !ok {
-			continue
-		}
-		if !met || d.Applied < at {
-			return false
-		}
-		know++
-	}
-	return know > voters/2
-}
-
-// hasCaughtUp reports whether a replica may vote: it has applied nearly all the
-// leader has committed and holds every body.
-func hasCaughtUp(gr, leader GroupReport) bool {
-	const slack = 1000
-	return gr.Complete && gr.Alarm == "" && gr.Applied+slack >= leader.Commit && gr.Applied > 0
 }

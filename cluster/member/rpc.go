@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -28,6 +27,8 @@ type NodeReport struct {
 	Version string         `json:"version"`
 	Level   uint32         `json:"level"`
 	Groups  []GroupReport  `json:"groups"`
+	// Site is the setting cluster.site.
+	Site string `json:"site,omitempty"`
 	// Process is a random value that changes with every start.
 	Process string `json:"process,omitempty"`
 	// Conditions are those of the node outside its groups.
@@ -101,13 +102,12 @@ func (m *Manager) Report() NodeReport {
 		Name:    m.Local.Identity().Name,
 		Version: m.Version,
 		Level:   m.Level,
+		Site:    m.Site,
 		Public:  m.Public,
 	}
 	r.Groups = m.groupReports()
 	r.Time = m.now().UTC()
-	if ids := m.unreachable.Load(); ids != nil {
-		r.Unreachable = *ids
-	}
+	r.Unreachable = m.listSilent(outageGrace)
 	if own := m.ownRoundTrips.Load(); own != nil {
 		r.RoundTrips = *own
 	}
@@ -125,6 +125,9 @@ func (m *Manager) Report() NodeReport {
 		r.Settings = m.Settings()
 	}
 	_, r.Conditions = m.Clones()
+	if wait := m.leaveWait.Load(); wait != nil {
+		r.Conditions = append(r.Conditions, *wait)
+	}
 	if m.Conditions != nil {
 		r.Conditions = append(r.Conditions, m.Conditions()...)
 	}
@@ -300,7 +303,8 @@ func (m *Manager) serveConfirmTime(ctx context.Context, arg json.RawMessage) err
 	return r.ConfirmTime(ctx)
 }
 
-// serveCounts reports whether a group that this node leads has a replica on some node.
+// serveCounts reports whether a group that this node leads has a replica on some node, or may
+// have one again because its configuration is not committed.
 func (m *Manager) serveCounts(arg json.RawMessage) (bool, error) {
 	var a countsArg
 	if err := json.Unmarshal(arg, &a); err != nil {
@@ -314,7 +318,7 @@ func (m *Manager) serveCounts(arg json.RawMessage) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(servers, func(s Server) bool { return s.Node == a.Node }), nil
+	return hasReplica(servers, a.Node) || !r.IsConfigurationCommitted(), nil
 }
 
 // serveGoodbye removes the calling node from the member store, if it is marked as leaving.

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -145,20 +146,31 @@ func (m *Manager) noteOutage(o *observations, leaderless bool, silent []cluster.
 	}
 }
 
-// noteSilent records the members that have been silent for longer than a restart takes.
+// noteSilent records for how long members have been silent.
 func (m *Manager) noteSilent(o *observations, silent []cluster.NodeID, now time.Time) {
 	since := map[cluster.NodeID]time.Time{}
-	var unreachable []cluster.NodeID
+	silences := map[cluster.NodeID]time.Duration{}
 	for _, id := range silent {
-		since[id] = o.silentSince[id]
-		if since[id].IsZero() {
-			since[id] = now
-		} else if now.Sub(since[id]) >= outageGrace {
-			unreachable = append(unreachable, id)
-		}
+		since[id] = cmp.Or(o.silentSince[id], now)
+		silences[id] = now.Sub(since[id])
 	}
 	o.silentSince = since
-	m.unreachable.Store(&unreachable)
+	m.silences.Store(&silences)
+}
+
+// listSilent returns the members that have answered no poll for at least some time.
+func (m *Manager) listSilent(least time.Duration) (ids []cluster.NodeID) {
+	silences := m.silences.Load()
+	if silences == nil {
+		return nil
+	}
+	for id, silence := range *silences {
+		if silence >= least {
+			ids = append(ids, id)
+		}
+	}
+	slices.SortFunc(ids, func(a, b cluster.NodeID) int { return slices.Compare(a[:], b[:]) })
+	return ids
 }
 
 // OneWayProblems returns a line for cluster status for each node that answers here but

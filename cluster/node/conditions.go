@@ -10,13 +10,6 @@ var (
 		Meaning:  "A group has stopped on a node after an error.",
 		Remedy:   "Read `journalctl -u altmail`, then run `systemctl restart altmail`.",
 	})
-	historyForked = condition.Define(condition.Kind{
-		Code:     "history_forked",
-		Severity: condition.Problem,
-		Meaning:  "A node holds a different history than others, and may have the only copy of some mail.",
-		Remedy: "Do not wipe or evict it. Run `altmail cluster status` on each node, and follow \"Two histories\" in " +
-			"docs/failures.md.",
-	})
 	dataRolledBack = condition.Define(condition.Kind{
 		Code:     "data_rolled_back",
 		Severity: condition.Problem,

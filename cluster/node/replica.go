@@ -74,6 +74,14 @@ func (r *replica) Promote(ctx context.Context, serverID string) error {
 	return r.Group.Promote(ctx, node, false)
 }
 
+func (r *replica) Demote(ctx context.Context, serverID string) error {
+	node, _, err := group.ParseServer(serverID)
+	if err != nil {
+		return err
+	}
+	return r.Group.Demote(ctx, node)
+}
+
 // Remove takes a replica out. The risk was judged, or accepted, when the node
 // was removed from the member store.
 func (r *replica) Remove(ctx context.Context, serverID string) error {
@@ -122,7 +130,7 @@ func (r *replica) findAlarm(s group.Status) condition.Condition {
 	case s.Failed != nil:
 		return replicaStopped.New("", "the group has stopped on this node: %v; read journalctl -u altmail, then run systemctl restart altmail", s.Failed)
 	case len(s.Past.Forked) > 0 && s.Leader.IsZero(): // the side with a majority keeps serving
-		return historyForked.New("", "holds a different history than %s"+
+		return condition.HistoryForked.New("", "holds a different history than %s"+
 			` and may have the only copy of some mail. Do not wipe or evict it: follow "Two histories" in docs/failures.md (altmail cluster status on each node)`,
 			strings.Join(r.local.Names(s.Past.Forked), ", "))
 	case s.Past.RolledBack:

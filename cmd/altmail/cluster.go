@@ -1,14 +1,17 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"runtime"
 	"strings"
+	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -28,7 +31,7 @@ type clusterCmd struct {
 	Invite      clusterInviteCmd      `cmd:"" help:"Invite a new node, or list and remove invites."`
 	Join        clusterJoinCmd        `cmd:"" help:"Make this node a member of a running cluster."`
 	Status      clusterStatusCmd      `cmd:"" help:"Show whether mail is served, the nodes, and all problems. Exits 3 if something needs attention."`
-	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it."`
+	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it. It first waits for a successor that is still copying."`
 	Evict       clusterEvictCmd       `cmd:"" help:"Remove a dead or stolen node from the cluster."`
 	Transfer    clusterTransferCmd    `cmd:"" help:"Hand leadership to another node."`
 	AddGroup    clusterAddGroupCmd    `cmd:"" help:"Add a mail group, which gets the new accounts."`
@@ -234,13 +237,36 @@ type clusterLeaveCmd struct {
 }
 
 func (c *clusterLeaveCmd) Run(e *env, a adminClient) error {
+	ctx, stopProgress := context.WithCancel(e.ctx)
+	var progress sync.WaitGroup
+	progress.Go(func() { showLeaveProgress(ctx, e.stderr, a) })
 	r, err := a.Leave(e.ctx, &adminpb.LeaveRequest{AcceptRisk: c.AcceptRisk})
+	stopProgress()
+	progress.Wait()
 	if err != nil {
 		return err
 	}
 	fmt.Fprintln(c.textOutput(e), "this node has left the cluster; its data directory can be wiped")
 	printOutlook(c.textOutput(e), r.Outlook)
 	return c.printResult(e, r, nil)
+}
+
+// showLeaveProgress prints what a leave waits for, until ctx ends.
+func showLeaveProgress(ctx context.Context, w io.Writer, a adminClient) {
+	printed := map[string]bool{}
+	for pause := time.Second; cluster.Sleep(ctx, pause); pause = min(2*pause, lineEvery) {
+		status, err := a.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
+		if err != nil {
+			continue // the node stops when it has left, and the leave itself reports any failure
+		}
+		for _, c := range status.Conditions {
+			if c.Code == string(member.LeaveWaiting.Code) && !printed[c.Text] {
+				printed[c.Text] = true
+				fmt.Fprintln(w, c.Text)
+			}
+		}
+		printCopies(w, status)
+	}
 }
 
 // printOutlook prints what the next failure means.

@@ -101,11 +101,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse, verbose bool) error {
 		return err
 	}
 	fmt.Fprintln(e.stdout)
-	for _, n := range r.Nodes {
-		for _, p := range n.Copies {
-			fmt.Fprintf(e.stdout, "Copying:      %s to %s: %s\n", p.Part, n.Name, formatCopy(p))
-		}
-	}
+	printCopies(e.stdout, r)
 	fmt.Fprintln(e.stdout, "Queue:       ", formatQueue(r.Queue))
 	fmt.Fprintln(e.stdout, "Last backup: ", formatBackupAge(r.Backup))
 	fmt.Fprintln(e.stdout, "Certificate: ", formatCertificateEnd(r.Nodes))
@@ -118,6 +114,14 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse, verbose bool) error {
 		fmt.Fprintf(e.stdout, "\n%s\n", strings.Join(lines, "\n"))
 	}
 	return nil
+}
+
+func printCopies(w io.Writer, r *adminpb.ClusterStatusResponse) {
+	for _, n := range r.Nodes {
+		for _, p := range n.Copies {
+			fmt.Fprintf(w, "Copying:      %s to %s: %s\n", p.Part, n.Name, formatCopy(p))
+		}
+	}
 }
 
 func formatConditions(r *adminpb.ClusterStatusResponse) (lines []string) {
@@ -153,6 +157,8 @@ func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
 			state = "leaving"
 		} else if !n.Complete {
 			state = "filling"
+		} else if n.Standby {
+			state = "standby"
 		}
 		clients := "unknown"
 		if n.Usage != nil {
@@ -160,7 +166,14 @@ func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
 		}
 		rows = append(rows, []string{name, n.Address, state, formatDisk(n.Usage), clients, n.Version})
 	}
-	return printTable(e.stdout, []string{"NODE", "ADDRESS", "STATE", "DISK FREE", "CLIENTS", "VERSION"}, rows)
+	header := []string{"NODE", "ADDRESS", "STATE", "DISK FREE", "CLIENTS", "VERSION"}
+	if slices.ContainsFunc(r.Nodes, func(n *adminpb.NodeStatus) bool { return n.Site != "" }) {
+		header = append(header, "SITE")
+		for i, n := range r.Nodes {
+			rows[i] = append(rows[i], cmp.Or(n.Site, "-"))
+		}
+	}
+	return printTable(e.stdout, header, rows)
 }
 
 func formatDisk(u *adminpb.NodeUsage) string {

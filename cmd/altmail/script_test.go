@@ -79,6 +79,7 @@ func listScriptCommands() map[string]func(*testscript.TestScript, bool, []string
 		"announces": cmdAnnounces, "smarthost": cmdSmarthost, "submit": cmdSubmit, "receive": cmdReceive, "prints": cmdPrints,
 		"exits": cmdExits, "await": cmdAwait, "awaitfile": cmdAwaitFile, "nodeconfig": cmdNodeConfig,
 		"zone": cmdZone, "term": cmdTerm, "crash": cmdCrash, "greets": cmdGreets, "guess": cmdGuess, "drain": cmdDrain,
+		"site":     cmdSite,
 		"mailtree": cmdMailTree, "keysource": cmdKeySource, "moves": cmdMoves, "shake": cmdShake, "dovecot": cmdDovecot, "holds": cmdHolds,
 	}
 }
@@ -195,10 +196,19 @@ func cmdKeySource(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: keysource NAME SOURCE")
 	}
-	file := ts.MkAbs(args[0] + ".toml")
+	editNodeFile(ts, args[0], func(c *config.Config) { c.Key.Source = args[1] })
+}
+
+// cmdSite sets cluster.site in a node's file: site NAME SITE.
+func cmdSite(ts *testscript.TestScript, _ bool, args []string) {
+	editNodeFile(ts, args[0], func(c *config.Config) { c.Cluster.Site = args[1] })
+}
+
+func editNodeFile(ts *testscript.TestScript, name string, edit func(*config.Config)) {
+	file := ts.MkAbs(name + ".toml")
 	c, err := config.Load(file)
 	ts.Check(err)
-	c.Key.Source = args[1]
+	edit(c)
 	ts.Check(os.WriteFile(file, c.Encode(), 0o600))
 }
 

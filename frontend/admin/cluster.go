@@ -31,34 +31,26 @@ func (s *Server) CreateToken(ctx context.Context, r *adminpb.CreateTokenRequest)
 	}, nil
 }
 
-// Leave takes this node out of the cluster and stops it.
+// Leave takes this node out of the cluster and stops it. It waits for a successor as long as the caller
+// does.
 func (s *Server) Leave(ctx context.Context, r *adminpb.LeaveRequest) (*adminpb.LeaveResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
-	defer cancel()
-	nodes, err := s.c.Members.Store.Nodes()
+	outlook, err := s.c.Members.Leave(ctx, r.AcceptRisk)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.c.Members.Leave(ctx, r.AcceptRisk); err != nil {
-		return nil, err
-	}
 	s.c.Left()
-	return &adminpb.LeaveResponse{Outlook: outlookWithout(nodes, s.c.Members.Self)}, nil
+	return &adminpb.LeaveResponse{Outlook: describeNextFailure(outlook)}, nil
 }
 
 // Evict takes another node out of the cluster.
 func (s *Server) Evict(ctx context.Context, r *adminpb.EvictRequest) (*adminpb.EvictResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	nodes, err := s.c.Members.Store.Nodes()
+	n, outlook, err := s.c.Members.Evict(ctx, r.Node, r.Stolen, r.AcceptRisk)
 	if err != nil {
 		return nil, err
 	}
-	n, err := s.c.Members.Evict(ctx, r.Node, r.Stolen, r.AcceptRisk)
-	if err != nil {
-		return nil, err
-	}
-	return &adminpb.EvictResponse{Node: n.Name, Outlook: outlookWithout(nodes, n.ID)}, nil
+	return &adminpb.EvictResponse{Node: n.Name, Outlook: describeNextFailure(outlook)}, nil
 }
 
 // Transfer hands leadership over.

@@ -14,9 +14,6 @@ import (
 // waitAdvice ends the problems that normally pass.
 const waitAdvice = "; if that lasts, read the node's log: journalctl -u altmail"
 
-// farBehind is a lag, in entries, that load alone does not cause.
-const farBehind = 5000
-
 // listConditions returns the conditions of the nodes and groups. What several groups have in common
 // is one condition.
 func (v *clusterView) listConditions() (out []condition.Condition) {
@@ -103,10 +100,17 @@ func (v *clusterView) checkNode(n member.Node) (out []condition.Condition) {
 
 // reachesMajority reports whether most voters of each group answer this node.
 func (v *clusterView) reachesMajority() bool {
-	return !slices.ContainsFunc(v.running, func(g *adminpb.GroupStatus) bool {
-		census := v.countReplicas(g, nil)
-		return census.answering < census.findMajority()
-	})
+	return !slices.ContainsFunc(v.censuses, func(c member.Census) bool { return !c.CountVoters().HasMajority() })
+}
+
+// listMissing returns the names of the nodes that do not answer.
+func (v *clusterView) listMissing() (names []string) {
+	for _, n := range v.nodes {
+		if _, up := v.reports[n.ID]; !up {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 // addSickness adds to a node's conditions what the others have measured of it, if it is sick.
@@ -138,7 +142,7 @@ func (v *clusterView) checkReplicas(n member.Node) (out []condition.Condition) {
 	_, up := v.reports[n.ID]
 	var missing, notVoting, behind []uint32
 	var lag uint64
-	for _, g := range v.running {
+	for i, g := range v.running {
 		p := findReplica(g, n.ID)
 		switch {
 		case p == nil:
@@ -147,9 +151,9 @@ func (v *clusterView) checkReplicas(n member.Node) (out []condition.Condition) {
 			if isKnown && up && !n.Leaving {
 				missing = append(missing, g.Group)
 			}
-		case !p.Voter && countVoters(g) < member.MaxVoters:
+		case v.censuses[i].IsAwaitedVoter(n.ID):
 			notVoting = append(notVoting, g.Group)
-		case p.Reachable && p.Lag > farBehind:
+		case p.Reachable && p.Lag > member.FarBehind:
 			behind = append(behind, g.Group)
 			lag = max(lag, p.Lag)
 		}
@@ -179,7 +183,7 @@ func (v *clusterView) checkGroups() (out []condition.Condition) {
 	}
 	if len(leaderless) > 0 {
 		advice := "; start the other nodes (systemctl start altmail)"
-		if len(v.nodes) == 1 {
+		if len(v.listMissing()) == 0 {
 			advice = waitAdvice
 		}
 		out = append(out, leaderMissing.New("", "%s no leader%s", sayGroupsHave(leaderless), advice))
@@ -192,6 +196,47 @@ func (v *clusterView) checkGroups() (out []condition.Condition) {
 			"if that lasts, finish it: altmail cluster add-group %[1]s", g))
 	}
 	return out
+}
+
+// checkSites explains why the loss of one site could stop the mail, even if all nodes worked.
+func (v *clusterView) checkSites() []condition.Condition {
+	if v.isStarting {
+		return nil
+	}
+	sites := map[string]bool{}
+	var unnamed []string
+	for _, n := range v.nodes {
+		report, up := v.reports[n.ID]
+		switch site := cmp.Or(report.Site, n.Site); {
+		case n.Leaving:
+		case site != "":
+			sites[site] = true
+		case up || v.censuses[0].FindNode(n.ID).ID != "": // a new node names its site at its first start
+			unnamed = append(unnamed, n.Name)
+		}
+	}
+	tally := v.censuses[0].CountVoters()
+	var c condition.Condition
+	switch {
+	case len(sites) == 0 && tally.Voters > 2 && tally.Voters%2 == 0:
+		c = votersEven.New("", "%d nodes vote, and mail needs %d of them, so they survive no more failures than %d would. "+
+			"If two share a site, its loss stops all mail: set cluster.site in each node's file, "+
+			"and run there: systemctl restart altmail", tally.Voters, tally.Majority(), tally.Voters-1)
+	case len(sites) == 0:
+		return nil
+	case v.running[0].Level < member.SiteLevel:
+		c = sitesPending.New("", "cluster.site has no effect until all nodes are upgraded; "+
+			"altmail cluster status --verbose shows their levels")
+	case len(unnamed) > 0:
+		c = siteMissing.New("", "some nodes name no site (%s), so one site may have most votes; "+
+			"set cluster.site in their files, and run there: systemctl restart altmail", strings.Join(unnamed, ", "))
+	case len(sites) < 3:
+		c = tooFewSites.New("", "it takes three sites to survive the loss of any one, and the cluster has %d; "+
+			"add a node elsewhere: altmail cluster invite", len(sites))
+	default:
+		return nil
+	}
+	return []condition.Condition{c}
 }
 
 // nameGroups returns "group 1", "groups 1, 3" or "groups 0 to 8". There must be a group.

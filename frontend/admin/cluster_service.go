@@ -15,20 +15,16 @@ import (
 	"altmail.se/altmail/frontend/session"
 )
 
-// groupCensus counts the replicas of a group.
-type groupCensus struct {
-	voters    int
-	answering int  // voters
+// groupService adds to the count of a group's voters why the group may not serve.
+type groupService struct {
+	member.Tally
 	writing   int  // answering voters whose disk is not full
 	doubtful  int  // writing voters with a problem that may or may not keep them from committing
-	reliable  int  // writing voters that could carry the service after a failure
 	short     int  // answering voters that are short of disk space
 	hasLeader bool // that answers
 	mayRefuse bool // the leader has an alarm, so it may be read-only
 	hasCopy   bool // a replica that answers is complete
 }
-
-func (c groupCensus) findMajority() int { return c.voters/2 + 1 }
 
 // hasCondition reports whether a node has a condition of one of the kinds.
 func hasCondition(conditions []condition.Condition, node string, kinds ...condition.Kind) bool {
@@ -37,52 +33,46 @@ func hasCondition(conditions []condition.Condition, node string, kinds ...condit
 	})
 }
 
-// countReplicas takes the census of a group.
-func (v *clusterView) countReplicas(g *adminpb.GroupStatus, conditions []condition.Condition) groupCensus {
-	c := groupCensus{voters: countVoters(g)}
-	for _, n := range v.nodes {
-		p := findReplica(g, n.ID)
-		if !p.GetReachable() {
+// examineGroup finds what could keep a group from serving. It returns the census too, in which a node
+// does not work if its mail ports are closed.
+func (v *clusterView) examineGroup(
+	g cluster.GroupID, census member.Census, conditions []condition.Condition,
+) (groupService, member.Census) {
+	census = slices.Clone(census)
+	c := groupService{Tally: census.CountVoters()}
+	for i, n := range census {
+		if !n.Answers {
 			continue
 		}
-		report, _ := v.reports[n.ID].FindGroup(cluster.GroupID(g.Group))
-		c.hasLeader = c.hasLeader || report.Leads
-		c.mayRefuse = c.mayRefuse || (report.Leads && report.Alarm != "")
-		c.hasCopy = c.hasCopy || p.Complete
-		if !p.Voter {
+		report, _ := v.reports[n.Node].FindGroup(g)
+		c.hasLeader = c.hasLeader || n.Leads
+		c.mayRefuse = c.mayRefuse || (n.Leads && report.Alarm != "")
+		c.hasCopy = c.hasCopy || n.Complete
+		if !n.Voter {
 			continue
 		}
-		c.answering++
-		isShort := hasCondition(conditions, n.Name, condition.DiskFull, condition.DiskNearlyFull)
-		if isShort {
+		if v.reports[n.Node].IsShortOfSpace() {
 			c.short++
 		}
 		if hasCondition(conditions, n.Name, condition.DiskFull) {
 			continue
 		}
 		c.writing++
-		switch {
-		case report.Alarm != "" || hasCondition(conditions, n.Name, uncodedProblem, session.PortsClosed):
+		if report.Alarm != "" || hasCondition(conditions, n.Name, uncodedProblem, session.PortsClosed) {
 			c.doubtful++
-		case p.Complete && p.Lag <= farBehind && !isShort && !n.Leaving && !v.isMissed(n.ID):
-			c.reliable++
+			census[i].Works = false
 		}
 	}
-	return c
-}
-
-// isMissed reports whether some node cannot reach a node.
-func (v *clusterView) isMissed(id cluster.NodeID) bool {
-	return slices.ContainsFunc(v.nodes, func(n member.Node) bool { return slices.Contains(v.reports[n.ID].Unreachable, id) })
+	return c, census
 }
 
 // findObstacle returns why a group cannot commit, or "", and whether it has a majority. It calls
 // commits only if the reports leave that open.
-func (c groupCensus) findObstacle(commits func() bool) (why string, hasMajority bool) {
-	majority := c.findMajority()
+func (c groupService) findObstacle(commits func() bool) (why string, hasMajority bool) {
+	majority := c.Majority()
 	switch {
-	case c.answering < majority:
-		return fmt.Sprintf("this node reaches only %d of %d voters. If the others run, ask one of them", c.answering, c.voters), false
+	case c.Answering < majority:
+		return fmt.Sprintf("this node reaches only %d of %d voters. If the others run, ask one of them", c.Answering, c.Voters), false
 	case c.writing < majority:
 		return "too many disks are full", false
 	case c.writing-c.doubtful < majority && !commits():
@@ -96,8 +86,8 @@ func (c groupCensus) findObstacle(commits func() bool) (why string, hasMajority 
 }
 
 // listRestrictions returns what users lack although a group commits.
-func (c groupCensus) listRestrictions() (out []string) {
-	if c.voters-c.short < c.findMajority() {
+func (c groupService) listRestrictions() (out []string) {
+	if c.Voters-c.short < c.Majority() {
 		out = append(out, "new mail is deferred for lack of disk space")
 	}
 	if !c.hasCopy {
@@ -112,25 +102,26 @@ func (v *clusterView) judgeService(
 	conditions []condition.Condition, commits func(cluster.GroupID) bool,
 ) *adminpb.ServiceSummary {
 	restrictions := v.listRestrictions(conditions)
-	tolerated := member.MaxVoters
+	var censuses []member.Census
 	isJoining := v.isStarting
 	var stopped []uint32
 	var obstacle string // of the first stopped group
-	for _, g := range v.running {
-		census := v.countReplicas(g, conditions)
+	for i, g := range v.running {
+		service, census := v.examineGroup(cluster.GroupID(g.Group), v.censuses[i], conditions)
+		censuses = append(censuses, census)
 		// Until a node has applied its own addition, it knows the voters of an earlier time.
 		if findReplica(g, v.self) == nil {
 			isJoining = true
 		}
-		why, hasMajority := census.findObstacle(func() bool { return commits(cluster.GroupID(g.Group)) })
+		why, hasMajority := service.findObstacle(func() bool { return commits(cluster.GroupID(g.Group)) })
 		g.HasMajority = hasMajority
 		if why != "" {
 			stopped = append(stopped, g.Group)
 			obstacle = cmp.Or(obstacle, why)
 		}
-		restrictions = append(restrictions, census.listRestrictions()...)
-		tolerated = min(tolerated, max(census.reliable-census.findMajority(), 0))
+		restrictions = append(restrictions, service.listRestrictions()...)
 	}
+	outlook := member.JudgeOutlook(censuses)
 
 	switch {
 	case isJoining:
@@ -144,26 +135,33 @@ func (v *clusterView) judgeService(
 		return &adminpb.ServiceSummary{Served: "no", Text: "Mail is NOT served here: the mail ports are closed."}
 	case len(stopped) > 0:
 		restrictions = append(restrictions, sayGroupsHave(stopped)+" stopped")
-		tolerated = 0
+		outlook = member.Outlook{}
 	}
-	return describeService(restrictions, tolerated)
+	return describeService(restrictions, outlook)
 }
 
 // describeService returns the summary of a cluster that serves at least some mail.
-func describeService(restrictions []string, tolerated int) *adminpb.ServiceSummary {
-	out := &adminpb.ServiceSummary{Served: "yes", Text: "Mail is served.", ToleratedFailures: uint32(tolerated)}
+func describeService(restrictions []string, outlook member.Outlook) *adminpb.ServiceSummary {
+	out := &adminpb.ServiceSummary{Served: "yes", Text: "Mail is served.", ToleratedFailures: uint32(outlook.Spare)}
 	if len(restrictions) > 0 {
 		slices.Sort(restrictions)
 		out.Served = "partly"
 		out.Text = "Mail is served only IN PART: " + strings.Join(slices.Compact(restrictions), "; ") + "."
 	}
-	switch tolerated {
+	switch outlook.Spare {
 	case 0:
 		out.Text += " No more nodes may fail."
 	case 1:
 		out.Text += " 1 more node may fail."
 	default:
-		out.Text += fmt.Sprintf(" %d more nodes may fail.", tolerated)
+		out.Text += fmt.Sprintf(" %d more nodes may fail.", outlook.Spare)
+	}
+	out.CriticalSites = outlook.CriticalSites
+	out.SiteMayFail = outlook.KnowsSites && len(outlook.CriticalSites) == 0
+	if out.SiteMayFail {
+		out.Text += " Any one site may fail."
+	} else if len(outlook.CriticalSites) > 0 {
+		out.Text += " Mail stops if the site " + strings.Join(outlook.CriticalSites, " or ") + " fails."
 	}
 	return out
 }

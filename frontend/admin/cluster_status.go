@@ -57,9 +57,10 @@ func (s *Server) ClusterStatus(
 	}
 
 	conditions := slices.Concat(
-		redundancyWarnings(out.Nodes, s.c.MinNodes()),
+		redundancyWarnings(out.Nodes, member.JudgeOutlook(v.censuses), s.c.MinNodes()),
 		s.c.Settings.Compare(v.reports),
 		v.listConditions(),
+		v.checkSites(),
 		overview.Conditions,
 	)
 	setConditions(out, conditions)
@@ -103,12 +104,13 @@ func convertCondition(c condition.Condition) *adminpb.Condition {
 
 // clusterView is what this node knows about the cluster.
 type clusterView struct {
-	self    cluster.NodeID
-	nodes   []member.Node     // sorted by name
-	groups  []cluster.GroupID // the mail groups that each node should hold
-	forming []cluster.GroupID
-	running []*adminpb.GroupStatus // the groups that run here, sorted
-	reports map[cluster.NodeID]member.NodeReport
+	self     cluster.NodeID
+	nodes    []member.Node     // sorted by name
+	groups   []cluster.GroupID // the mail groups that each node should hold
+	forming  []cluster.GroupID
+	running  []*adminpb.GroupStatus // the groups that run here, sorted
+	censuses []member.Census        // of each of those
+	reports  map[cluster.NodeID]member.NodeReport
 	// isEmpty is set until this node has the list of members, and isStarting until it runs all groups.
 	isEmpty, isStarting bool
 }
@@ -137,14 +139,15 @@ func readClusterView(ctx context.Context, m *member.Manager) (*clusterView, erro
 
 	v.reports = collectReports(ctx, m)
 	for _, r := range m.Host.ReadyReplicas() {
-		g, err := groupStatus(r, v.reports)
+		servers, err := r.Servers()
 		if err != nil {
 			return nil, err
 		}
+		g := groupStatus(r, servers, v.reports)
 		g.Level = m.Levels.Level(r.ID())
 		v.running = append(v.running, g)
+		v.censuses = append(v.censuses, member.TakeCensus(r.ID(), servers, v.nodes, v.reports))
 	}
-	slices.SortFunc(v.running, func(a, b *adminpb.GroupStatus) int { return cmp.Compare(a.Group, b.Group) })
 	lacksGroups := len(v.groups) == 0 || len(v.running) < len(v.groups)+1 // the directory is a group too
 	v.isStarting = id.Seed != nil || lacksGroups
 	return v, nil
@@ -162,15 +165,21 @@ func (v *clusterView) describeNode(n member.Node) *adminpb.NodeStatus {
 		Complete:  v.holdsAllMail(report),
 		Version:   report.Version,
 		Level:     report.Level,
+		Site:      cmp.Or(report.Site, n.Site),
+		Standby:   !v.isStarting,
 	}
 	for _, g := range report.Groups {
 		if g.Leads && !slices.Contains(v.forming, g.Group) {
 			status.Leads++
 		}
 	}
-	for _, g := range v.running {
-		if findReplica(g, n.ID).GetVoter() {
+	for _, census := range v.censuses {
+		standing := census.FindNode(n.ID)
+		if standing.Voter {
 			status.VoterIn++
+		}
+		if standing.Voter || standing.ID == "" || census.IsAwaitedVoter(n.ID) {
+			status.Standby = false
 		}
 	}
 	if u := report.Usage; u != nil {
@@ -192,15 +201,6 @@ func findReplica(g *adminpb.GroupStatus, node cluster.NodeID) *adminpb.ReplicaSt
 		}
 	}
 	return nil
-}
-
-func countVoters(g *adminpb.GroupStatus) (n int) {
-	for _, p := range g.Replicas {
-		if p.Voter {
-			n++
-		}
-	}
-	return n
 }
 
 // collectReports returns the reports of the nodes that answer. That of this node is always among
@@ -233,15 +233,11 @@ func (v *clusterView) holdsAllMail(report member.NodeReport) bool {
 	return held > len(v.groups)
 }
 
-func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport) (*adminpb.GroupStatus, error) {
+func groupStatus(r member.Replica, servers []member.Server, reports map[cluster.NodeID]member.NodeReport) *adminpb.GroupStatus {
 	own := r.Report()
 	g := &adminpb.GroupStatus{Group: uint32(r.ID()), Term: own.Term, Commit: own.Commit}
 	if l, ok := r.Leader(); ok {
 		g.Leader = l.String()
-	}
-	servers, err := r.Servers()
-	if err != nil {
-		return nil, err
 	}
 	for _, rep := range reports {
 		for _, gr := range rep.Groups {
@@ -255,7 +251,7 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 		g.Replicas = append(g.Replicas, describeReplica(server, reports[server.Node], r.ID(), g.Commit))
 	}
 	sort.Slice(g.Replicas, func(i, j int) bool { return g.Replicas[i].Node < g.Replicas[j].Node })
-	return g, nil
+	return g
 }
 
 // describeReplica returns the status of one server of a group, given the report of its node, which

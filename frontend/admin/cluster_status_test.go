@@ -18,14 +18,16 @@ import (
 )
 
 // buildView returns the view of node n0 in a cluster with three groups. Each word describes a node.
-// The first node leads.
+// The first node leads. A site may follow the word after "@".
 func buildView(words string) *clusterView {
 	v := &clusterView{self: cluster.NodeID{1}, groups: []cluster.GroupID{1, 2}, reports: map[cluster.NodeID]member.NodeReport{}}
 	for g := range uint32(3) {
-		v.running = append(v.running, &adminpb.GroupStatus{Group: g, Leader: v.self.String()})
+		v.running = append(v.running, &adminpb.GroupStatus{Group: g, Leader: v.self.String(), Level: member.SiteLevel})
 	}
+	servers := map[uint32][]member.Server{}
 	for i, word := range strings.Fields(words) {
-		n := member.Node{ID: cluster.NodeID{byte(i + 1)}, Name: fmt.Sprint("n", i), Leaving: word == "leaving"}
+		word, site, _ := strings.Cut(word, "@")
+		n := member.Node{ID: cluster.NodeID{byte(i + 1)}, Name: fmt.Sprint("n", i), Leaving: word == "leaving", Site: site}
 		v.nodes = append(v.nodes, n)
 		report := buildReport(n.Name, word, i == 0)
 		if word != "down" {
@@ -34,10 +36,14 @@ func buildView(words string) *clusterView {
 		for _, g := range v.running {
 			isVoter := word != "copy" && word != "joining" && (word != "half" || g.Group < 2)
 			if word != "new" {
-				server := member.Server{Node: n.ID, Voter: isVoter}
+				server := member.Server{ID: n.Name, Node: n.ID, Voter: isVoter}
+				servers[g.Group] = append(servers[g.Group], server)
 				g.Replicas = append(g.Replicas, describeReplica(server, v.reports[n.ID], cluster.GroupID(g.Group), 100_000))
 			}
 		}
+	}
+	for _, g := range v.running {
+		v.censuses = append(v.censuses, member.TakeCensus(cluster.GroupID(g.Group), servers[g.Group], v.nodes, v.reports))
 	}
 	return v
 }
@@ -50,7 +56,7 @@ func buildReport(name, word string, leads bool) member.NodeReport {
 		report.Degraded = []string{"text"}
 	}
 	for g := range cluster.GroupID(3) {
-		r := member.GroupReport{Group: g, Term: 1, Applied: 99_990, Complete: true, Leads: leads}
+		r := member.GroupReport{Group: g, ServerID: name, Term: 1, Commit: 100_000, Applied: 99_990, Complete: true, Leads: leads}
 		switch word {
 		case "filling", "joining":
 			r.Complete = false
@@ -225,12 +231,37 @@ func TestEvictionIsAdvisedOnlyWithMajority(t *testing.T) {
 
 // A restored node is alone, and has no leader for a moment after its start.
 func TestLoneNodeIsNotToldToStartOthers(t *testing.T) {
-	for nodes, want := range map[string]bool{"follower": false, "follower down down": true} {
+	for nodes, want := range map[string]bool{"follower": false, "follower up up": false, "follower down down": true} {
 		v := buildView(nodes)
 		v.running[0].Leader = ""
 		text := fmt.Sprint(v.checkGroups())
 		if got := strings.Contains(text, "start the other nodes"); got != want {
 			t.Errorf("%s: the advice to start the others is %t, want %t: %s", nodes, got, want, text)
+		}
+	}
+}
+
+func TestStatusExplainsSites(t *testing.T) {
+	for _, c := range []struct{ nodes, ending, codes string }{
+		{"up up up", "1 more node may fail.", ""},
+		{"up up up up", "1 more node may fail.", "voters_even"},
+		{"up@a up@b up@c copy@a", "Any one site may fail.", ""},
+		{"up@a up@b up@c joining@a", "Any one site may fail.", "node_filling"},
+		{"up@a up@b up@c up@a", "Mail stops if the site a fails.", ""},
+		{"up@a up@b down@c copy@c", "Mail stops if the site a or b fails.", "node_down replica_not_voting"},
+		{"up@a up@a up@b", "Mail stops if the site a fails.", "too_few_sites"},
+		{"up@a up up", "1 more node may fail.", "site_missing"},
+	} {
+		v := buildView(c.nodes)
+		conditions := append(v.listConditions(), v.checkSites()...)
+		var codes []string
+		for _, found := range conditions {
+			codes = append(codes, string(found.Code))
+		}
+		got := v.judgeService(conditions, func(cluster.GroupID) bool { return true })
+		mayFail := strings.HasPrefix(c.ending, "Any")
+		if !strings.HasSuffix(got.Text, c.ending) || got.SiteMayFail != mayFail || strings.Join(codes, " ") != c.codes {
+			t.Errorf("%s: %v with %v", c.nodes, got, codes)
 		}
 	}
 }

@@ -79,6 +79,30 @@ var (
 		Meaning:  "The cluster has fewer nodes than `cluster.min_nodes`.",
 		Remedy:   "Add one with `altmail cluster invite`, or lower the setting.",
 	})
+	votersEven = condition.Define(condition.Kind{
+		Code:     "voters_even",
+		Severity: condition.Note,
+		Meaning:  "Four nodes vote. They survive one failure, as three do, and not the loss of a site that has two of them.",
+		Remedy:   "Set `cluster.site` on each node and run `systemctl restart altmail`, or add a fifth node.",
+	})
+	sitesPending = condition.Define(condition.Kind{
+		Code:     "sites_pending",
+		Severity: condition.Note,
+		Meaning:  "Nodes name their sites, but the cluster has not reached feature level 3.",
+		Remedy:   "Upgrade the other nodes; `altmail cluster status --verbose` shows their levels.",
+	})
+	siteMissing = condition.Define(condition.Kind{
+		Code:     "site_missing",
+		Severity: condition.Warning,
+		Meaning:  "Only some nodes name their site. Each of the others counts as a site of its own.",
+		Remedy:   "Set `cluster.site` in their files, and run `systemctl restart altmail` there.",
+	})
+	tooFewSites = condition.Define(condition.Kind{
+		Code:     "too_few_sites",
+		Severity: condition.Note,
+		Meaning:  "The nodes stand in one or two sites, so the loss of a site can stop all mail.",
+		Remedy:   "Add a node in another site with `altmail cluster invite`.",
+	})
 	singleCopy = condition.Define(condition.Kind{
 		Code:     "single_copy",
 		Severity: condition.Warning,

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -18,34 +17,31 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
-// describeNextFailure says what the next failure means for a cluster of n nodes.
-func describeNextFailure(n int) string {
-	switch n {
+// describeNextFailure says what the next failure means for a cluster.
+func describeNextFailure(o member.Outlook) string {
+	switch o.Nodes {
 	case 1:
 		return "one node: there is one copy of all mail. Add two more: altmail cluster invite"
 	case 2:
 		return "two nodes: if either fails, mail stops. Add a third: altmail cluster invite"
 	}
-	return fmt.Sprintf("%d nodes: mail stops if %d of them fail", n, (min(n, member.MaxVoters)+1)/2)
-}
-
-// outlookWithout is the outlook once a node has left or was evicted.
-func outlookWithout(nodes []member.Node, gone cluster.NodeID) string {
-	rest := 0
-	for _, n := range nodes {
-		if n.ID != gone && !n.Leaving {
-			rest++
-		}
+	if o.Spare == 0 {
+		return fmt.Sprintf("%d nodes, but too few of them work and vote: no node may fail. See altmail cluster status", o.Nodes)
 	}
-	return describeNextFailure(rest)
+	text := fmt.Sprintf("%d nodes: mail stops if %d of them fail", o.Nodes, o.Spare+1)
+	if len(o.CriticalSites) > 0 {
+		text += ", or the site " + strings.Join(o.CriticalSites, " or ")
+	}
+	return text
 }
 
 // redundancyWarnings lists the ways in which a cluster has too little redundancy.
-func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []condition.Condition {
+func redundancyWarnings(nodes []*adminpb.NodeStatus, outlook member.Outlook, minNodes int) []condition.Condition {
 	var out []condition.Condition
 	var copies []string
 	if len(nodes) > 0 && len(nodes) < minNodes {
-		w := describeNextFailure(len(nodes))
+		outlook.Nodes = len(nodes)
+		w := describeNextFailure(outlook)
 		if len(nodes) >= 3 {
 			w += fmt.Sprintf(". cluster.min_nodes is %d; add a node: altmail cluster invite", minNodes)
 		}
@@ -152,17 +148,14 @@ func (s *Server) explainOutage(ctx context.Context, procedure string, err error)
 	if len(nodes) < 2 {
 		return err // no other node can be missing
 	}
-	reports := s.c.Members.Reports(ctx)
-	var missing []string
-	for _, n := range nodes {
-		if _, up := reports[n.ID]; !up {
-			missing = append(missing, n.Name)
-		}
+	v, rerr := readClusterView(ctx, s.c.Members)
+	if rerr != nil {
+		return errors.Join(err, rerr)
 	}
-	if 2*len(missing) < len(nodes) {
+	missing := v.listMissing()
+	if v.reachesMajority() || len(missing) == 0 {
 		return err
 	}
-	slices.Sort(missing)
 	text := fmt.Sprintf("too few nodes answer (missing: %s)", strings.Join(missing, ", "))
 	if rules[procedure].verb != "" {
 		text += "; the change is not confirmed, but may take effect when they return"

@@ -138,6 +138,7 @@ func (r *Store) Nodes() (out []member.Node, err error) {
 				PublicKey: n.PublicKey,
 				Level:     n.Level,
 				Leaving:   n.Leaving,
+				Site:      n.Site,
 			})
 		}
 		return err
@@ -155,6 +156,7 @@ func (r *Store) PutNode(ctx context.Context, n member.Node, fresh bool) error {
 		PublicKey: n.PublicKey,
 		Level:     n.Level,
 		Leaving:   n.Leaving,
+		Site:      n.Site,
 		ExpectNew: fresh,
 	}}})
 	if errors.Is(err, errNoSuch) {

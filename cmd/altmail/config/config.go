@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/pelletier/go-toml/v2"
+
+	"altmail.se/altmail/cluster/member"
 )
 
 // Config is the configuration of a node. It contains no secrets, only the paths of
@@ -107,6 +109,7 @@ type Key struct {
 type Cluster struct {
 	Listen    string `toml:"listen" scope:"node" comment:"host:port to listen on."`
 	Advertise string `toml:"advertise" scope:"node" comment:"host:port at which the other nodes reach this one. Default: the same as listen."`
+	Site      string `toml:"site" scope:"node" comment:"Name of the place whose nodes may fail together, such as a city. If nodes name their sites, the voters are chosen so that any one site may fail."`
 	MinNodes  int    `toml:"min_nodes" comment:"cluster status warns and exits 3 with fewer nodes than this. It takes three to survive a failure."`
 }
 
@@ -402,6 +405,9 @@ func (c Cluster) check() error {
 	host, _, _ := net.SplitHostPort(adv)
 	if host == "" || net.ParseIP(host).IsUnspecified() {
 		return errors.New("cluster.advertise: other nodes can't reach an unspecified address; name this host")
+	}
+	if err := member.CheckSite(c.Site); err != nil {
+		return fmt.Errorf("cluster.site: %w", err)
 	}
 	if c.MinNodes < 1 {
 		return errors.New("cluster.min_nodes: must be at least 1")

@@ -231,6 +231,7 @@ func (n *Node) createMembership() error {
 		Level:      FeatureLevel,
 		Local:      n.local,
 		Address:    n.cfg.Cluster.AdvertiseAddr(),
+		Site:       n.cfg.Cluster.Site,
 		Store:      store,
 		Host:       n.node,
 		Peers:      n.port,

@@ -254,6 +254,7 @@ func (s *Setup) planNewFile(ctx context.Context) error {
 	if err := s.planAddresses(ctx, resolver, local); err != nil {
 		return err
 	}
+	c.Cluster.Site = s.Site
 
 	if err := c.Check(); err != nil {
 		return exit.With(exit.Usage, err)
@@ -302,6 +303,7 @@ func (s *Setup) compareFile() error {
 		{"name", s.Name, c.Name},
 		{"data_dir", s.DataDir, c.DataDir},
 		{"cluster.advertise", s.Advertise, c.Cluster.AdvertiseAddr()},
+		{"cluster.site", s.Site, c.Cluster.Site},
 		{"addresses", strings.Join(s.Address, ","), strings.Join(c.Addresses, ",")},
 	}
 	for _, f := range flags {

@@ -39,6 +39,7 @@ type Options struct {
 	Address       []string `help:"Public IP address of this host; repeat it for IPv6. Default: found on the host." placeholder:"IP"`
 	Advertise     string   `help:"Where the other nodes reach this one. Default: the first address, port 7190." placeholder:"HOST:PORT"`
 	Name          string   `help:"Name of the node. Default: the first label of the host name." placeholder:"NAME"`
+	Site          string   `help:"The place whose nodes may fail together, such as oslo. Name it on all hosts if two of them share one." placeholder:"NAME"`
 	MailHost      string   `help:"The name that all nodes share, for clients and MX records. Default: mail. and the domain." placeholder:"NAME" xor:"mail-host"`
 	ACMEDirectory *string  `name:"acme-directory" help:"The certificate authority, whose terms you accept; none turns automatic certificates off. Default: Let's Encrypt." placeholder:"URL" xor:"acme"`
 	DataDir       string   `help:"Directory for the node's data. Default: /var/lib/altmail." type:"path" placeholder:"DIR"`
@@ -285,10 +286,10 @@ func (s *Setup) fetchReadyStatus(ctx context.Context, start time.Time) (*adminpb
 	return status, nil
 }
 
-// isNodeComplete reports whether this node has all data and votes in every group.
+// isNodeComplete reports whether this node has all data, and votes in every group or is a standby.
 func isNodeComplete(status *adminpb.ClusterStatusResponse) bool {
 	return slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
-		return n.Id == status.Self && n.Complete && int(n.VoterIn) == len(status.Groups)
+		return n.Id == status.Self && n.Complete && (n.Standby || int(n.VoterIn) == len(status.Groups))
 	})
 }
 

@@ -299,8 +299,11 @@ type ServiceSummary struct {
 	// tolerated_failures is how many more nodes may fail, whichever they are.
 	ToleratedFailures uint32 `protobuf:"varint,2,opt,name=tolerated_failures,json=toleratedFailures,proto3" json:"tolerated_failures,omitempty"`
 	Text              string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"` // the first line of the status
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// site_may_fail is set if all voters name their sites, and mail goes on without any one site.
+	SiteMayFail   bool     `protobuf:"varint,4,opt,name=site_may_fail,json=siteMayFail,proto3" json:"site_may_fail,omitempty"`
+	CriticalSites []string `protobuf:"bytes,5,rep,name=critical_sites,json=criticalSites,proto3" json:"critical_sites,omitempty"` // the sites without which mail stops
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceSummary) Reset() {
@@ -352,6 +355,20 @@ func (x *ServiceSummary) GetText() string {
 		return x.Text
 	}
 	return ""
+}
+
+func (x *ServiceSummary) GetSiteMayFail() bool {
+	if x != nil {
+		return x.SiteMayFail
+	}
+	return false
+}
+
+func (x *ServiceSummary) GetCriticalSites() []string {
+	if x != nil {
+		return x.CriticalSites
+	}
+	return nil
 }
 
 // QueueSummary counts the entries of the outbound queue.
@@ -687,6 +704,8 @@ type NodeStatus struct {
 	Level         uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"` // newest feature level that the node supports
 	Usage         *NodeUsage             `protobuf:"bytes,30,opt,name=usage,proto3" json:"usage,omitempty"`  // absent if the node does not answer, or runs version 0.1.0
 	Copies        []*CopyProgress        `protobuf:"bytes,31,rep,name=copies,proto3" json:"copies,omitempty"`
+	Site          string                 `protobuf:"bytes,32,opt,name=site,proto3" json:"site,omitempty"`        // empty if the node names none
+	Standby       bool                   `protobuf:"varint,33,opt,name=standby,proto3" json:"standby,omitempty"` // it is in every group, and none needs its vote
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -803,6 +822,20 @@ func (x *NodeStatus) GetCopies() []*CopyProgress {
 		return x.Copies
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
 }
 
 type GroupStatus struct {
@@ -17865,11 +17898,13 @@ const file_admin_proto_rawDesc = "" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
 	"\asubject\x18\x04 \x01(\tR\asubject\x12\x12\n" +
-	"\x04text\x18\x05 \x01(\tR\x04text\"k\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\"\xb6\x01\n" +
 	"\x0eServiceSummary\x12\x16\n" +
 	"\x06served\x18\x01 \x01(\tR\x06served\x12-\n" +
 	"\x12tolerated_failures\x18\x02 \x01(\rR\x11toleratedFailures\x12\x12\n" +
-	"\x04text\x18\x03 \x01(\tR\x04text\"c\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\x12\"\n" +
+	"\rsite_may_fail\x18\x04 \x01(\bR\vsiteMayFail\x12%\n" +
+	"\x0ecritical_sites\x18\x05 \x03(\tR\rcriticalSites\"c\n" +
 	"\fQueueSummary\x12\x18\n" +
 	"\awaiting\x18\x01 \x01(\rR\awaiting\x12\x12\n" +
 	"\x04held\x18\x02 \x01(\rR\x04held\x12%\n" +
@@ -17894,7 +17929,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tRoundTrip\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\"\n" +
-	"\fmilliseconds\x18\x03 \x01(\x01R\fmilliseconds\"\xea\x02\n" +
+	"\fmilliseconds\x18\x03 \x01(\x01R\fmilliseconds\"\x98\x03\n" +
 	"\n" +
 	"NodeStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -17908,7 +17943,9 @@ const file_admin_proto_rawDesc = "" +
 	"\aversion\x18\t \x01(\tR\aversion\x12\x14\n" +
 	"\x05level\x18\x14 \x01(\rR\x05level\x121\n" +
 	"\x05usage\x18\x1e \x01(\v2\x1b.altmail.admin.v1.NodeUsageR\x05usage\x126\n" +
-	"\x06copies\x18\x1f \x03(\v2\x1e.altmail.admin.v1.CopyProgressR\x06copies\"\xdd\x01\n" +
+	"\x06copies\x18\x1f \x03(\v2\x1e.altmail.admin.v1.CopyProgressR\x06copies\x12\x12\n" +
+	"\x04site\x18  \x01(\tR\x04site\x12\x18\n" +
+	"\astandby\x18! \x01(\bR\astandby\"\xdd\x01\n" +
 	"\vGroupStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\rR\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
