@@ -48,10 +48,14 @@ func (c Census) chooseVoters() map[cluster.NodeID]bool {
 	count := MaxVoters
 	if c.HasSites() {
 		alive := candidates.selectNodes(func(s Standing) bool { return !s.isLost }).spreadOverSites()
-		if len(alive) < MaxVoters || alive[:MaxVoters].isLopsided() {
+		candidates = slices.Concat(alive, candidates.selectNodes(func(s Standing) bool { return s.isLost }))
+		// Four nodes in two sites survive one failure either way. With a lost fifth voter, each change
+		// still reaches both sites.
+		keepsLost := len(alive) == MaxVoters-1 && len(alive.countBySite()) < minVoters
+		hasFive := len(alive) >= MaxVoters || (keepsLost && len(candidates) >= MaxVoters)
+		if !hasFive || candidates[:MaxVoters].isLopsided() {
 			count = minVoters
 		}
-		candidates = append(alive, candidates.selectNodes(func(s Standing) bool { return s.isLost })...)
 	}
 	chosen := map[cluster.NodeID]bool{}
 	for _, s := range candidates[:min(count, len(candidates))] {
@@ -85,12 +89,17 @@ func (c Census) spreadOverSites() Census {
 	return slices.SortedStableFunc(slices.Values(c), func(a, b Standing) int { return turn[a.Node] - turn[b.Node] })
 }
 
-// isLopsided reports whether one site has most of the nodes, although there are enough sites to lose one.
-func (c Census) isLopsided() bool {
+func (c Census) countBySite() map[string]int {
 	sizes := map[string]int{}
 	for _, s := range c {
 		sizes[s.nameSite()]++
 	}
+	return sizes
+}
+
+// isLopsided reports whether one site has most of the nodes, although there are enough sites to lose one.
+func (c Census) isLopsided() bool {
+	sizes := c.countBySite()
 	return len(sizes) >= minVoters && slices.Max(slices.Collect(maps.Values(sizes))) > len(c)/2
 }
 

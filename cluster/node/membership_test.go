@@ -108,7 +108,16 @@ func TestStandbysTakeOver(t *testing.T) {
 		}
 		c.awaitVoters(5)
 		c.cutPower(c.members[0], c.members[3])
-		c.awaitVoters(3)
+		c.repeatUntilDone("the takeover", func(context.Context) error {
+			for _, g := range testGroups {
+				for _, m := range c.members {
+					if voters := m.node.Voters(g); m.isRunning && (!voters.HasSelf || len(voters.Others) != 4) {
+						return fmt.Errorf("%s sees the voters %v", m.row.Name, voters)
+					}
+				}
+			}
+			return nil
+		})
 		c.cutPower(c.members[1])
 		c.awaitVoters(3)
 		c.cutPower(c.members[2])
