@@ -3,11 +3,13 @@ package server
 import (
 	"context"
 	"net"
+	"slices"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/source"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -31,9 +33,12 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 			m, ok := n.states.Mail(g)
 			return m, ok
 		},
-		FindBody:  n.states.FindBody,
-		Complete:  n.bodies.Complete,
-		Entries:   n.node.Entries,
+		FindBody: n.states.FindBody,
+		Complete: n.bodies.Complete,
+		Entries:  n.node.Entries,
+		Members: func() repo.Members {
+			return locateMembers(n.local.Identity().Peers, n.currentConfig().Provider.Host())
+		},
 		Directory: dir,
 		Log:       n.log,
 		Now:       n.clusterTime,
@@ -55,4 +60,17 @@ func (n *Node) backupGuest() *transport.Guest {
 		Admit: func(spki []byte) error { return n.backup.Admit(spki) },
 		Serve: func(ctx context.Context, c net.Conn, spki []byte) { n.backup.Serve(ctx, c, spki) },
 	}
+}
+
+// locateMembers returns the addresses at which a backup host finds the nodes. mailHost may be empty.
+func locateMembers(nodes []member.Node, mailHost string) (m repo.Members) {
+	for _, node := range nodes {
+		m.Nodes = append(m.Nodes, node.Address)
+		if _, port, err := net.SplitHostPort(node.Address); err == nil && mailHost != "" {
+			m.MailHost = append(m.MailHost, net.JoinHostPort(mailHost, port))
+		}
+	}
+	slices.Sort(m.MailHost)
+	m.MailHost = slices.Compact(m.MailHost)
+	return m
 }

@@ -57,6 +57,8 @@ type kit struct {
 	audit func()
 	// of is the time that is restored; zero: now.
 	of time.Time
+	// members is what the node says of its cluster.
+	members repo.Members
 }
 
 // late is a group whose state catches up when it is waited for.
@@ -122,6 +124,7 @@ func newKit(t testing.TB) *kit {
 		Entries: func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error {
 			return k.Solo(g).Entries(ctx, from, to, fn)
 		},
+		Members: func() repo.Members { return k.members },
 		Audit: func(context.Context, string, bool) error {
 			if k.audit != nil {
 				k.audit()

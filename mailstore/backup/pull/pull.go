@@ -1,7 +1,6 @@
 package pull
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -31,8 +30,8 @@ type Progress struct {
 type Options struct {
 	Storage repo.Storage
 	Dial    Dial
-	// Nodes are addresses of cluster ports. Without Chosen, the node that
-	// leads the fewest groups is asked first.
+	// Nodes are addresses of cluster ports. With Chosen, no others are used. Without it, the pull
+	// follows the members, and the node that leads the fewest groups is asked first.
 	Nodes  []string
 	Chosen bool
 	// Logs also fetches the logs since the cluster's newest snapshot, so that any time
@@ -94,9 +93,6 @@ type puller struct {
 // Pull fetches a snapshot. It returns errors of repo, grant and cluster unchanged. If
 // it ends early, the fetched objects are kept.
 func Pull(ctx context.Context, o Options) (_ *Result, err error) {
-	if o.Attempts <= 0 {
-		o.Attempts = max(4, 2*len(o.Nodes))
-	}
 	if o.Pause <= 0 {
 		o.Pause = 2 * time.Second
 	}
@@ -105,9 +101,6 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 		return nil, err
 	}
 	p := &puller{o: o, lacked: map[string]int{}}
-	for _, a := range o.Nodes {
-		p.nodes = append(p.nodes, newNode(a, o.Dial, p.trackConn))
-	}
 	defer func() {
 		for _, n := range p.nodes {
 			n.close()
@@ -116,6 +109,9 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	name, err := p.rankNodes(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if o.Attempts <= 0 {
+		p.o.Attempts = max(4, 2*len(p.nodes))
 	}
 	p.w, err = repo.NewWriter(ctx, o.Storage, name, repo.ByGroup)
 	if err != nil {
@@ -204,89 +200,6 @@ func (p *puller) bytesTransferred() (n int64) {
 		n += c.Moved()
 	}
 	return n
-}
-
-// rankNodes asks the nodes how they are and puts the best one first: one that has
-// every body and leads the fewest groups. It returns the cluster's id.
-func (p *puller) rankNodes(ctx context.Context) (name string, err error) {
-	var up []nodeStatus
-	var down []*node
-	var errs []error
-	for _, a := range p.askNodes(ctx) {
-		if a.err != nil {
-			errs = append(errs, a.err)
-			down = append(down, a.node)
-			continue
-		}
-		up = append(up, a)
-	}
-	if len(up) == 0 {
-		return "", explainNoAnswer(errs)
-	}
-	if !p.o.Chosen {
-		slices.SortStableFunc(up, compareAsSource)
-	}
-
-	name = up[0].status.Cluster
-	var nodes []*node
-	for _, a := range up {
-		if a.status.Cluster != name {
-			return "", fmt.Errorf("the nodes belong to different clusters, %s and %s; check --from",
-				a.status.Cluster, name)
-		}
-		nodes = append(nodes, a.node)
-	}
-	p.nodes = append(nodes, down...)
-	return name, nil
-}
-
-// nodeStatus is a node's answer to the request for its status.
-type nodeStatus struct {
-	node   *node
-	status wire.Status
-	err    error
-}
-
-// askNodes asks all nodes at once for their status. It returns the answers in the order of their
-// arrival.
-func (p *puller) askNodes(ctx context.Context) []nodeStatus {
-	arrived := make(chan nodeStatus, len(p.nodes))
-	for _, n := range p.nodes {
-		go func() {
-			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-			defer cancel()
-			a := nodeStatus{node: n}
-			a.err = n.callJSON(ctx, "GET", "status", nil, &a.status)
-			arrived <- a
-		}()
-	}
-	var answers []nodeStatus
-	for range p.nodes {
-		answers = append(answers, <-arrived)
-	}
-	return answers
-}
-
-// explainNoAnswer returns the first refusal among the errors of all nodes, or else ErrUnreachable.
-func explainNoAnswer(errs []error) error {
-	for _, err := range errs {
-		if errors.Is(err, grant.ErrRefused) {
-			return err
-		}
-	}
-	return fmt.Errorf("%w: %w", ErrUnreachable, errors.Join(errs...))
-}
-
-// compareAsSource sorts nodes that have every body first, and then by how many groups they lead.
-func compareAsSource(a, b nodeStatus) int {
-	switch {
-	case a.status.Complete == b.status.Complete:
-		return cmp.Compare(a.status.Leads, b.status.Leads)
-	case a.status.Complete:
-		return -1
-	default:
-		return 1
-	}
 }
 
 // retryOnNodes calls f with each node in turn until a call succeeds, the attempts run out,

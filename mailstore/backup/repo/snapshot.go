@@ -31,6 +31,8 @@ type Core struct {
 	// Audit is the head of the audit log, kept here where the cluster can not
 	// change it.
 	Audit string `json:"audit,omitempty"`
+	// Members is where the next pull looks for the cluster.
+	Members Members `json:"members,omitzero"`
 }
 
 // Group is one group's state at one index.

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/grant"
+	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/rowseal"
@@ -80,6 +81,8 @@ type Config struct {
 	// Entries reads a group's log, as group.Group.Entries does. If it is nil, no logs are
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error
+	// Members returns where the nodes are now.
+	Members func() repo.Members
 	// Directory holds the grants.
 	Directory *directory.Machine
 	// Audit, if set, records that the holder of a grant begins or continues a pull.
@@ -324,7 +327,7 @@ func writeJSON(w http.ResponseWriter, v any) error {
 }
 
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.Grant) error {
-	st := wire.Status{Cluster: s.c.Cluster, Node: s.c.Node.String(), Complete: true}
+	st := wire.Status{Cluster: s.c.Cluster, Node: s.c.Node.String(), Complete: true, Members: s.c.Members().Nodes}
 	for _, g := range append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...) {
 		if x, ok := s.c.Group(g); ok && x.IsLeader() {
 			st.Leads++

@@ -457,6 +457,7 @@ func (s *Server) buildCore(x *session) (*repo.Core, error) {
 		Node:    s.c.Node.String(),
 		Name:    s.c.Name,
 		Time:    x.pinned.UnixMilli(),
+		Members: s.c.Members(),
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -112,6 +112,8 @@ type Status struct {
 	Node     string `json:"node"`
 	Leads    int    `json:"leads"`    // groups it leads
 	Complete bool   `json:"complete"` // holds every body
+	// Members has the address of each member.
+	Members []string `json:"members,omitempty"`
 }
 
 // Opened begins a session: every group is pinned at one index.
