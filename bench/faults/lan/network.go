@@ -41,6 +41,8 @@ type Host struct {
 	tun   *os.File
 	jobs  chan func()          // for the thread that lives in the namespace
 	link  atomic.Pointer[Link] // nil until SetLink
+	limit atomic.Pointer[Capacity]
+	dev   string // the name of tun
 
 	mu    sync.Mutex
 	queue packets       // by time of arrival
@@ -150,8 +152,9 @@ func (n *Network) add(name string, own bool) (*Host, error) {
 	a := n.prefix.Addr().As4()
 	a[3] = byte(i + 1)
 	h := &Host{Name: name, Addr: netip.AddrFrom4(a), net: n, index: i, wake: make(chan struct{}, 1)}
-	dev := fmt.Sprintf("lan%d.%d", a[1], a[2])
-	if err := h.startThread(own, dev); err != nil {
+	h.dev = fmt.Sprintf("lan%d.%d", a[1], a[2])
+	h.SetCapacity(Capacity{})
+	if err := h.startThread(own); err != nil {
 		return nil, errors.Join(err, h.close())
 	}
 	n.hosts[i].Store(h)
@@ -163,7 +166,7 @@ func (n *Network) add(name string, own bool) (*Host, error) {
 
 // startThread starts the host's thread, in a new namespace if own is set, and opens the TUN
 // device there.
-func (h *Host) startThread(own bool, dev string) error {
+func (h *Host) startThread(own bool) error {
 	h.jobs = make(chan func())
 	ready := make(chan error)
 	go func() {
@@ -186,7 +189,7 @@ func (h *Host) startThread(own bool, dev string) error {
 		return err
 	}
 	return h.runInNamespace(func() error {
-		tun, err := openTUN(dev)
+		tun, err := openTUN(h.dev)
 		if err != nil {
 			return err
 		}
@@ -196,7 +199,7 @@ func (h *Host) startThread(own bool, dev string) error {
 				return err
 			}
 		}
-		return assignAddress(dev, h.Addr, h.net.mtu)
+		return assignAddress(h.dev, h.Addr, h.net.mtu)
 	})
 }
 
@@ -259,6 +262,31 @@ func (n *Network) Rule(from, to *Host) Rule {
 // SetLink replaces the faults of the host's link. The zero Link has none.
 func (h *Host) SetLink(l Link) { h.link.Store(&l) }
 
+// SetCapacity limits the host's link, which its clients and the other hosts share. The queues are in
+// the switch, so the host's kernel cannot see them.
+func (h *Host) SetCapacity(c Capacity) { h.limit.Store(&c) }
+
+// UseCubic makes CUBIC the congestion control of the host's new connections, and of the machine's
+// connections to it. That is Debian's default, and it fills queues. A program may still choose another
+// on a connected socket. UseCubic sets routes with the program ip, because a namespace can take only
+// those defaults that the machine allows to all users.
+func (h *Host) UseCubic() error {
+	if err := h.routeWithCubic(h.net.prefix.String()); err != nil {
+		return err
+	}
+	return h.net.Here().routeWithCubic(h.Addr.String())
+}
+
+func (h *Host) routeWithCubic(to string) error {
+	return h.runInNamespace(func() error {
+		out, err := exec.Command("ip", "route", "replace", to, "dev", h.dev, "congctl", "cubic").CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("choose CUBIC at %s: %w: %s", h.Name, err, out)
+		}
+		return nil
+	})
+}
+
 // combineRules returns the rule of a wire with the faults of the links at both ends.
 func (n *Network) combineRules(from, to *Host) Rule {
 	r := n.Rule(from, to)
@@ -308,7 +336,9 @@ func (h *Host) close() error {
 type packet struct {
 	at time.Time
 	n  int
-	b  [mtu + 64]byte
+	// admitted is set once at includes the wait at the receiver's link.
+	admitted bool
+	b        [mtu + 64]byte
 }
 
 type packets []*packet
@@ -327,6 +357,7 @@ func (p *packets) Pop() any {
 
 // forwardPackets forwards the packets that a host sends.
 func (n *Network) forwardPackets(h *Host) {
+	var uplink bottleneck
 	var wires [maxHosts]wire
 	for i := range wires {
 		wires[i].rng = rand.New(rand.NewPCG(n.seed, uint64(h.index*maxHosts+i)))
@@ -346,11 +377,17 @@ func (n *Network) forwardPackets(h *Host) {
 			continue
 		}
 		r := n.combineRules(h, to)
-		if r.isPassThrough() {
+		limit := *h.limit.Load()
+		if r.isPassThrough() && limit.Rate == 0 && to.limit.Load().Rate == 0 {
 			n.write(to, p)
 			continue
 		}
-		at, times := wires[to.index].arrivalTime(&r, time.Now(), size)
+		sent, ok := uplink.admitPacket(limit, time.Now(), size)
+		if !ok {
+			n.dropped.Add(1)
+			continue
+		}
+		at, times := wires[to.index].arrivalTime(&r, sent, size)
 		if times == 0 || r.blocks(p.b[:size]) {
 			n.dropped.Add(1)
 			continue
@@ -359,9 +396,11 @@ func (n *Network) forwardPackets(h *Host) {
 			twin := n.buffers.Get().(*packet)
 			twin.n = copy(twin.b[:], p.b[:size])
 			twin.at = at[1]
+			twin.admitted = false
 			n.enqueue(to, twin)
 		}
 		p.at = at[0]
+		p.admitted = false
 		n.enqueue(to, p)
 		p = n.buffers.Get().(*packet)
 	}
@@ -409,6 +448,7 @@ func (n *Network) enqueue(to *Host, p *packet) {
 
 // deliverQueued writes queued packets to a host when they are due.
 func (n *Network) deliverQueued(h *Host) {
+	var downlink bottleneck
 	t := time.NewTimer(time.Hour)
 	defer t.Stop()
 	for {
@@ -423,8 +463,7 @@ func (n *Network) deliverQueued(h *Host) {
 		}
 		h.mu.Unlock()
 		if p != nil {
-			n.write(h, p)
-			n.buffers.Put(p)
+			n.receivePacket(h, &downlink, p)
 			continue
 		}
 		t.Reset(wait)
@@ -435,4 +474,21 @@ func (n *Network) deliverQueued(h *Host) {
 			return
 		}
 	}
+}
+
+// receivePacket writes a packet that is due to its host, or first lets it wait for the host's link.
+func (n *Network) receivePacket(h *Host, downlink *bottleneck, p *packet) {
+	limit := *h.limit.Load()
+	if p.admitted || limit.Rate == 0 {
+		n.write(h, p)
+		n.buffers.Put(p)
+		return
+	}
+	p.at, p.admitted = downlink.admitPacket(limit, p.at, p.n)
+	if !p.admitted {
+		n.dropped.Add(1)
+		n.buffers.Put(p)
+		return
+	}
+	n.enqueue(h, p)
 }

@@ -14,6 +14,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 )
 
 // need opens a network; only a machine that can't have one skips.
@@ -250,5 +253,75 @@ func TestPublicNetworkNeedsOwnNamespace(t *testing.T) {
 	}
 	if !strings.Contains(err.Error(), "network namespace") {
 		t.Error(err)
+	}
+}
+
+// connectHosts returns both ends of a new connection.
+func connectHosts(t *testing.T, from, to *Host) (ends [2]net.Conn) {
+	t.Helper()
+	l := listen(t, to)
+	var err error
+	ends[0], err = from.Dial(l.Addr().String(), time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ends[0].Close() })
+	ends[1], err = l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ends[1].Close() })
+	return ends
+}
+
+// TestCapacityIsShared checks only the least time, so a busy machine cannot fail it.
+func TestCapacityIsShared(t *testing.T) {
+	const size = 100_000
+	n := need(t)
+	narrow := host(t, n, "narrow")
+	narrow.SetCapacity(Capacity{Rate: 10 * size, Queue: time.Second})
+	conns := [][2]net.Conn{connectHosts(t, n.Here(), narrow), connectHosts(t, host(t, n, "peer"), narrow)}
+	for sender, direction := range []string{"inward", "outward"} {
+		begin := time.Now()
+		var transfers errgroup.Group
+		for _, ends := range conns {
+			transfers.Go(func() error {
+				_, err := ends[sender].Write(make([]byte, size))
+				return err
+			})
+			transfers.Go(func() error {
+				_, err := io.CopyN(io.Discard, ends[1-sender], size)
+				return err
+			})
+		}
+		if err := transfers.Wait(); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(begin); took < 200*time.Millisecond {
+			t.Errorf("two %s transfers of 100 ms each took %s", direction, took)
+		}
+	}
+}
+
+func TestUseCubic(t *testing.T) {
+	n := need(t)
+	h := host(t, n, "a")
+	err := h.UseCubic()
+	if errors.Is(err, exec.ErrNotFound) {
+		t.Skip(err)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, end := range connectHosts(t, n.Here(), h) {
+		f, err := end.(*net.TCPConn).File()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		name, err := unix.GetsockoptString(int(f.Fd()), unix.IPPROTO_TCP, unix.TCP_CONGESTION)
+		if name != "cubic" {
+			t.Errorf("%s uses %q: %v", end.LocalAddr(), name, err)
+		}
 	}
 }

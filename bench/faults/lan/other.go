@@ -67,3 +67,9 @@ func (n *Network) UseEthernetMTU() {}
 
 // SetLink does nothing on this system.
 func (h *Host) SetLink(Link) {}
+
+// SetCapacity does nothing on this system.
+func (h *Host) SetCapacity(Capacity) {}
+
+// UseCubic fails on this system.
+func (h *Host) UseCubic() error { return errUnsupported }

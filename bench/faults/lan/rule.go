@@ -98,7 +98,7 @@ func (r *Rule) blocks(packet []byte) bool {
 type wire struct {
 	rng  *rand.Rand
 	last time.Time // when the packet before arrives
-	free time.Time // when the link finishes sending its queue
+	bottleneck
 }
 
 // arrivalTime decides when a packet of n bytes that is sent now arrives: not at all,
@@ -107,16 +107,9 @@ func (w *wire) arrivalTime(r *Rule, now time.Time, n int) (at [2]time.Time, time
 	if r.Cut || (r.Loss > 0 && w.rng.Float64() < r.Loss) {
 		return at, 0
 	}
-	due := now
-	if r.Bandwidth > 0 {
-		if w.free.Before(now) {
-			w.free = now
-		}
-		if w.free.Sub(now) > queueTime {
-			return at, 0
-		}
-		w.free = w.free.Add(time.Duration(float64(n) / float64(r.Bandwidth) * 1e9))
-		due = w.free
+	due, ok := w.admitPacket(Capacity{Rate: r.Bandwidth, Queue: queueTime}, now, n)
+	if !ok {
+		return at, 0
 	}
 	due = due.Add(r.Delay)
 	if r.Jitter > 0 {
