@@ -35,12 +35,12 @@ func (ca *Certificate) Issue(name string, more ...string) (*Certificate, error) 
 	return writeCertificate(newFiles(filepath.Dir(ca.CertFile)), ca, newLeaf(name, more...))
 }
 
-// WriteSelfSigned returns the files of a self-signed certificate for loopback in dir,
-// which it creates at the first call.
-func WriteSelfSigned(dir string) (cert, key string, err error) {
+// WriteSelfSigned returns the files of a self-signed certificate for loopback and further names in
+// dir, which it creates at the first call.
+func WriteSelfSigned(dir string, names ...string) (cert, key string, err error) {
 	c := &Certificate{CertFile: filepath.Join(dir, "cert.pem"), KeyFile: filepath.Join(dir, "key.pem")}
 	if _, err = os.Stat(c.KeyFile); err != nil {
-		_, err = writeCertificate(c, nil, newLeaf("localhost", "127.0.0.1"))
+		_, err = writeCertificate(c, nil, newLeaf("localhost", append(names, "127.0.0.1")...))
 	}
 	return c.CertFile, c.KeyFile, err
 }

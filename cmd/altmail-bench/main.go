@@ -31,6 +31,7 @@ type cli struct {
 	Login    benchLoginCmd    `cmd:"" help:"Log in and out by IMAP over new connections."`
 	Failover benchFailoverCmd `cmd:"" help:"Kill the node that leads, again and again, and time the first answered write on every survivor. With --failures, make one node sick in many ways, and measure what customers see."`
 	Overload benchOverloadCmd `cmd:"" help:"Overload three distant nodes equally, and count the changes of leader."`
+	Links    benchLinksCmd    `cmd:"" help:"Fill the limited links of three distant nodes with uploads, a download, a backup and a join, and time another user's deliveries."`
 	Growth   benchGrowthCmd   `cmd:"" help:"Fill a node to several sizes, and measure its speed, memory, erasure, restart and what a bucket saves. With --population, measure what many accounts cost."`
 	Large    benchLargeCmd    `cmd:"" help:"Load one very large account into altmail and Dovecot, and time its changes and searches while another user is active."`
 	Relay    benchRelayCmd    `cmd:"" help:"Submit mail for the outside to altmail and Postfix in turn, and time its arrival at a local sink."`

@@ -19,6 +19,7 @@ type crowd struct {
 	nodes   []*lab.Node
 	members []*member
 	idling  atomic.Int64
+	dropped atomic.Int64 // sessions that have ended
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
@@ -89,6 +90,7 @@ func (c *crowd) runSession(ctx context.Context, m *member, n *lab.Node) error {
 	begin := time.Now()
 	c.idling.Add(1)
 	defer c.idling.Add(-1)
+	defer c.dropped.Add(1)
 	for {
 		for len(m.noticed) < conn.Exists {
 			m.noticed = append(m.noticed, time.Now())

@@ -1,6 +1,6 @@
-// Package failover measures what customers see while one of three distant nodes is sick, and counts
-// the changes of leader while all are overloaded. It needs Linux and root. bench/README.md defines
-// the figures.
+// Package failover measures what customers see while one of three distant nodes is sick, or while
+// bulk work fills its link, and counts the changes of leader while all are overloaded. It needs Linux
+// and root. bench/README.md defines the figures.
 package failover
 
 import (

@@ -181,35 +181,46 @@ func (r *Result) JSON(w io.Writer) error { return json.NewEncoder(w).Encode(r) }
 // WriteFiles writes the tables into dir as Markdown and JSON, and the plot as SVG and PNG. The
 // files are named "failover", with the format's extension.
 func (r *Result) WriteFiles(dir string) error {
-	files := map[string]func(io.Writer) error{"md": r.Markdown, "json": r.JSON}
-	if panels := r.makePanels(); len(panels) > 0 {
+	return writeFiles(dir, "failover", r.Markdown, r.JSON, r.makePanels())
+}
+
+func writeFiles(dir, name string, writeMarkdown, writeJSON func(io.Writer) error, panels []report.Panel) error {
+	files := map[string]func(io.Writer) error{"md": writeMarkdown, "json": writeJSON}
+	if len(panels) > 0 {
 		files["svg"] = func(w io.Writer) error { return report.WritePanels(w, "svg", panels) }
 		files["png"] = func(w io.Writer) error { return report.WritePanels(w, "png", panels) }
 	}
-	return report.WriteFormats(dir, "failover", files)
+	return report.WriteFormats(dir, name, files)
 }
 
 // makePanels plots the latency of large deliveries at the healthy nodes, with one panel for each failure.
 func (r *Result) makePanels() []report.Panel {
+	const axis = "seconds of the failure"
 	var panels []report.Panel
 	for _, row := range r.Rows {
-		title := row.Text + ": ms per delivery"
-		i := slices.IndexFunc(panels, func(p report.Panel) bool { return p.Title == title })
-		if i < 0 {
-			i = len(panels)
-			panels = append(panels, report.Panel{Title: title, X: "seconds of the failure", OverTime: true, LogY: true, LegendRight: true})
-		}
 		if earlier := r.findEarlier(row); earlier != nil && row.Role == Leader {
-			panels[i].Lines = append(panels[i].Lines, earlier.makeLine("leader, before"))
+			panels = addLine(panels, row.Text, axis, makeLine("leader, before", earlier.Probes[largeMail].Timeline))
 		}
-		panels[i].Lines = append(panels[i].Lines, row.makeLine(row.Role))
+		panels = addLine(panels, row.Text, axis, makeLine(row.Role, row.Probes[largeMail].Timeline))
 	}
 	return panels
 }
 
-func (r *Row) makeLine(name string) report.Line {
+// addLine adds a line of latencies to the panel of a subject, which it makes if there is none.
+func addLine(panels []report.Panel, subject, axis string, line report.Line) []report.Panel {
+	title := subject + ": ms per delivery"
+	i := slices.IndexFunc(panels, func(p report.Panel) bool { return p.Title == title })
+	if i < 0 {
+		i = len(panels)
+		panels = append(panels, report.Panel{Title: title, X: axis, OverTime: true, LogY: true, LegendRight: true})
+	}
+	panels[i].Lines = append(panels[i].Lines, line)
+	return panels
+}
+
+func makeLine(name string, timeline []int64) report.Line {
 	line := report.Line{Name: name}
-	for second, ms := range r.Probes[largeMail].Timeline {
+	for second, ms := range timeline {
 		if ms > 0 {
 			line.X = append(line.X, float64(second))
 			line.Y = append(line.Y, float64(ms))

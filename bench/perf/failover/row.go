@@ -159,7 +159,9 @@ func (s *sample) measureLatency() time.Duration {
 }
 
 // findMedian returns the median latency, or probeTimeout if there are no samples.
-func findMedian(samples []*sample) time.Duration {
+func findMedian(samples []*sample) time.Duration { return findPercentile(samples, 50) }
+
+func findPercentile(samples []*sample, percent int) time.Duration {
 	if len(samples) == 0 {
 		return probeTimeout
 	}
@@ -168,7 +170,7 @@ func findMedian(samples []*sample) time.Duration {
 		latencies = append(latencies, s.measureLatency())
 	}
 	slices.Sort(latencies)
-	return latencies[len(latencies)/2]
+	return latencies[len(latencies)*percent/100]
 }
 
 // findGaps returns the first success in a period or else its end, and the longest later time without one.

@@ -30,9 +30,11 @@ type Setting struct {
 	Bin  string  // the altmail program
 	RTT  lab.RTT // between the nodes; it must not be empty
 	Logs string  // if not empty, the directory that receives the nodes' logs
+
+	realDisks bool // saves the CPU time of simulated disks
 }
 
-// site is a cluster of three nodes with a simulated network and simulated disks.
+// site is a cluster of three nodes in a simulated network.
 type site struct{ *lab.Cluster }
 
 // runOnCluster calls work with a new cluster, and then removes that. name appears in errors and in
@@ -54,7 +56,7 @@ func (o Setting) runOnCluster(ctx context.Context, name string, accounts int, wo
 }
 
 func (o Setting) startSite(ctx context.Context, dir string, accounts int) (*site, error) {
-	cert, key, err := lab.WriteSelfSigned(dir)
+	cert, key, err := lab.WriteSelfSigned(dir, "*.altmail.example")
 	if err != nil {
 		return nil, err
 	}
@@ -72,10 +74,12 @@ func (o Setting) startSite(ctx context.Context, dir string, accounts int) (*site
 		Accounts:     accounts,
 		MailGroups:   1,
 		Network:      network,
-		Disks:        true,
+		Disks:        !o.realDisks,
 		DefaultCache: true,
 		CertFile:     cert,
 		KeyFile:      key,
+		// Otherwise the nodes report the missing Internet while an alert is queued.
+		Settings: func(string) string { return "[outbound]\nloopback_only = true\n" },
 	}.Start(ctx)
 	if err != nil {
 		return nil, err
@@ -86,6 +90,12 @@ func (o Setting) startSite(ctx context.Context, dir string, accounts int) (*site
 		}
 	}
 	return &site{c}, nil
+}
+
+// setDistance sets the round trip time between two hosts.
+func (s *site) setDistance(a, b *lan.Host, rtt time.Duration) {
+	s.Net.Set(a, b, lan.Rule{Delay: rtt / 2})
+	s.Net.Set(b, a, lan.Rule{Delay: rtt / 2})
 }
 
 // saveLogs copies the nodes' logs into dir, unless that is empty.

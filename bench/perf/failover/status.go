@@ -13,6 +13,9 @@ import (
 // statusEvery is the pause between two requests for the status.
 const statusEvery = time.Second
 
+// sickCode is the condition of a node that the cluster takes for sick.
+const sickCode = "node_sick"
+
 // status is a part of the admin API's ClusterStatusResponse.
 type status struct {
 	Nodes  []struct{ ID, Name string }
@@ -22,6 +25,7 @@ type status struct {
 		Term   uint64 `json:",string"`
 	}
 	Problems, Warnings []string
+	Conditions         []lab.Condition
 }
 
 func readStatus(ctx context.Context, n *lab.Node) (*status, error) {
@@ -47,6 +51,7 @@ type Observed struct {
 	Elections  uint64      `json:"elections"`
 	Leaders    []NewLeader `json:"leaders"`
 	Complaints []Complaint `json:"complaints"`
+	Sick       bool        `json:"sick"` // some node was called sick
 }
 
 // NewLeader is the first sight of a group's leader in a new term.
@@ -93,6 +98,9 @@ func (o *observer) addStatus(s *status, at float64) {
 			o.ledTerms[g.Group] = g.Term
 		}
 	}
+	for _, c := range s.Conditions {
+		o.Sick = o.Sick || c.Code == sickCode
+	}
 	for _, text := range slices.Concat(s.Problems, s.Warnings) {
 		key := figure.ReplaceAllString(text, "")
 		if !o.known[key] {
@@ -105,9 +113,16 @@ func (o *observer) addStatus(s *status, at float64) {
 // watchStatus polls a node's status until end, and returns what has changed since the last one that
 // the observer had seen before.
 func (o *observer) watchStatus(ctx context.Context, n *lab.Node, begin, end time.Time) (Observed, error) {
+	work, cancel := context.WithDeadline(ctx, end)
+	defer cancel()
+	return o.watchUntilDone(ctx, work, n, begin)
+}
+
+// watchUntilDone is like watchStatus, but reads the last status when work has ended.
+func (o *observer) watchUntilDone(ctx, work context.Context, n *lab.Node, begin time.Time) (Observed, error) {
 	o.Observed = Observed{}
-	for time.Now().Before(end) {
-		cluster.Sleep(ctx, min(statusEvery, time.Until(end)))
+	for working := true; working; {
+		working = cluster.Sleep(work, statusEvery)
 		s, err := readStatus(ctx, n)
 		if err != nil {
 			return o.Observed, err
