@@ -55,6 +55,9 @@ type Kind struct {
 	// ComparesNodes is set if the condition results from the reports of several nodes. Its absence
 	// proves nothing while a node is down.
 	ComparesNodes bool
+	// AccompaniesJoin is set if every node has the condition while it joins. It is not mailed as long as
+	// that node's copy advances.
+	AccompaniesJoin bool
 }
 
 // kinds is written only while packages are initialized.

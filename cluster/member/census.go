@@ -173,9 +173,10 @@ func (c Census) assumeCopied(ends func(Standing) bool) Census {
 	return later
 }
 
-// IsAwaitedVoter reports whether a node has no vote, but gets one when the running nodes have caught up.
+// IsAwaitedVoter reports whether a node has no vote, but gets one as soon as it has caught up.
 func (c Census) IsAwaitedVoter(id cluster.NodeID) bool {
-	return !c.FindNode(id).Voter && c.assumeCopied(func(s Standing) bool { return s.Runs }).chooseVoters()[id]
+	later := c.assumeCopied(func(s Standing) bool { return s.Node == id && s.Runs })
+	return !c.FindNode(id).Voter && later.chooseVoters()[id]
 }
 
 // listSuccessors returns the newcomers that a voter should wait for before it leaves: with them, the

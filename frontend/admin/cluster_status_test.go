@@ -247,6 +247,7 @@ func TestStatusExplainsSites(t *testing.T) {
 		{"up up up up", "1 more node may fail.", "voters_even"},
 		{"up@a up@b up@c copy@a", "Any one site may fail.", ""},
 		{"up@a up@b up@c joining@a", "Any one site may fail.", "node_filling"},
+		{"up@a up@b up@c copy@a joining@b", "Any one site may fail.", "node_filling replica_not_voting"},
 		{"up@a up@b up@c up@a", "Mail stops if the site a fails.", ""},
 		{"up@a up@b down@c copy@c", "Mail stops if the site a or b fails.", "node_down replica_not_voting"},
 		{"up@a up@a up@b", "Mail stops if the site a fails.", "too_few_sites"},

@@ -34,6 +34,8 @@ var (
 		Severity: condition.Problem,
 		Meaning:  "A node does not hold all mail yet. The status shows the progress of its copy.",
 		Remedy:   "If that stalls, read `journalctl -u altmail` on that node.",
+
+		AccompaniesJoin: true,
 	})
 	replicaMissing = condition.Define(condition.Kind{
 		Code:     "replica_missing",
@@ -46,12 +48,16 @@ var (
 		Severity: condition.Problem,
 		Meaning:  "A node is not a voter of some groups yet.",
 		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
+
+		AccompaniesJoin: true,
 	})
 	replicaBehind = condition.Define(condition.Kind{
 		Code:     "replica_behind",
 		Severity: condition.Problem,
 		Meaning:  "A node is far behind the leader of some groups.",
 		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
+
+		AccompaniesJoin: true,
 	})
 	leaderMissing = condition.Define(condition.Kind{
 		Code:     "leader_missing",

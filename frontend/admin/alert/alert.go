@@ -30,7 +30,7 @@ const JobName = "alerts"
 const Tick = 3 * time.Second
 
 const (
-	// A line must be present or absent for the grace period, which a restart or a join is not.
+	// A line must be present or absent for the grace period, which a restart is not.
 	// Lines that are within together of it join the same mail.
 	grace    = 30 * time.Second
 	together = 10 * time.Second
@@ -216,7 +216,7 @@ func (m *Mailer) observe(now time.Time, status Status, lines map[string]line, kn
 		}
 	}
 	for key, l := range lines {
-		if known.isNews(key, l) {
+		if known.isNews(key, l) && !status.isPartOfJoin(l) {
 			carry(present, m.present, key)
 		}
 	}

@@ -19,6 +19,7 @@ type Status struct {
 	Leader     string                // of the directory, or empty
 	Up, Down   []string              // names of nodes
 	Uncoded    []string              // those of Up that run version 0.1.0
+	Joining    []string              // those of Up that lack a vote, and whose copy has advanced within a minute
 	Conditions []condition.Condition // without notes
 	Stuck      bool                  // the directory cannot commit
 }
@@ -53,6 +54,10 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 		if n.Usage == nil {
 			s.Uncoded = append(s.Uncoded, n.Name)
 		}
+		advances := func(p *adminpb.CopyProgress) bool { return p.BytesPerSecond > 0 }
+		if int(n.VoterIn) < len(r.Groups) && slices.ContainsFunc(n.Copies, advances) {
+			s.Joining = append(s.Joining, n.Name)
+		}
 		leaders += n.Leads
 	}
 	for _, g := range r.Groups {
@@ -78,6 +83,11 @@ func (s Status) hasBrokenMailer(node string) bool {
 func (s Status) isFirst() bool {
 	goesBefore := func(node string) bool { return node < s.Self && !s.hasBrokenMailer(node) }
 	return slices.Contains(s.Up, s.Self) && !slices.ContainsFunc(s.Up, goesBefore)
+}
+
+// isPartOfJoin reports whether a line only says that a node is still joining, which needs no operator.
+func (s Status) isPartOfJoin(l line) bool {
+	return condition.FindKind(l.Code).AccompaniesJoin && slices.Contains(s.Joining, l.Node)
 }
 
 // hidesLine reports whether a line may be absent only because a node is down, or because a part of
