@@ -43,7 +43,9 @@ type pipeline struct {
 	window cluster.Window
 	closed chan struct{}
 
-	sending sync.Mutex // keeps the appends in order
+	// sending has capacity 1, and keeps the appends in order. Its holder may wait for other members,
+	// so a mutex would stop the clock of testing/synctest.
+	sending chan struct{}
 
 	mu   sync.Mutex
 	conn raft.AppendPipeline // nil while it is dialed
@@ -122,6 +124,7 @@ func (ps *pipelines) forgetFormerMembers(conf raft.Configuration) {
 // openPipeline starts a pipeline to a member for the term of a heartbeat. t.pipelines.mu is held.
 func (t *transport) openPipeline(id raft.ServerID, heartbeat *raft.AppendEntriesRequest, trip time.Duration) {
 	p := &pipeline{t: t, id: id, header: *heartbeat, closed: make(chan struct{}), progress: make(chan struct{}, 1)}
+	p.sending = make(chan struct{}, 1)
 	p.trip.Store(int64(trip))
 	p.window = cluster.Window{
 		Size:      1,
@@ -339,8 +342,8 @@ func (p *pipeline) exchangeAppend() (answered bool, err error) {
 // sendEntries sends the next entries of the log. It returns the connection if there were any.
 func (p *pipeline) sendEntries() (raft.AppendPipeline, error) {
 	g := p.t.g
-	p.sending.Lock()
-	defer p.sending.Unlock()
+	p.sending <- struct{}{}
+	defer func() { <-p.sending }()
 	p.mu.Lock()
 	conn := p.conn
 	last := p.last
