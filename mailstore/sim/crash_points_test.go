@@ -46,7 +46,7 @@ func TestCrashAtEveryOperation(t *testing.T) {
 						}
 						p := &plan{
 							seed: uint64(k*10 + n), clients: 2, steps: c.steps, slow: time.Millisecond,
-							delay: 300 * time.Microsecond, jitter: 2 * time.Millisecond, logs: true,
+							nodes: 3, delay: 300 * time.Microsecond, jitter: 2 * time.Millisecond, logs: true,
 							events: []event{{after: 100 * time.Millisecond, what: c.what, node: n, k: k, lasts: c.lasts}},
 						}
 						w, err := l.run(t, p)

@@ -33,12 +33,16 @@ type network struct {
 	loss   float64
 	// far is what a node adds to the delay of its links. It does not change during a schedule.
 	far map[cluster.NodeID]time.Duration
+	// link does not change either. busy says until when each link sends what it has taken.
+	link capacity
+	busy map[direction]time.Time
 }
 
 func newNetwork(seed uint64) *network {
 	return &network{
 		rng: rand.New(rand.NewPCG(seed, 1)), ports: map[cluster.NodeID]*port{},
 		cut: map[[2]cluster.NodeID]bool{}, conns: map[*conn]struct{}{}, delay: 200 * time.Microsecond,
+		far: map[cluster.NodeID]time.Duration{}, busy: map[direction]time.Time{},
 	}
 }
 
@@ -49,11 +53,11 @@ const (
 	retransmit = 200 * time.Millisecond
 )
 
-// way says how a message from a to b fares.
-func (n *network) way(a, b cluster.NodeID) (took time.Duration, arrives bool) {
+// way says how a message of size bytes from a to b fares.
+func (n *network) way(a, b cluster.NodeID, size int) (took time.Duration, arrives bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	took = n.delay + n.far[a] + n.far[b]
+	took = n.delay + n.far[a] + n.far[b] + n.crossLinks(a, b, size)
 	if n.jitter > 0 {
 		took += time.Duration(n.rng.Int64N(int64(n.jitter)))
 	}
@@ -219,7 +223,7 @@ func (p *port) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, pa
 	if p.isDown() {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSent, cluster.ErrStopped)
 	}
-	took, arrives := p.n.way(p.id, to)
+	took, arrives := p.n.way(p.id, to, len(req))
 	if p.n.isCut(p.id, to) && p.n.chance(0.5) {
 		return nil, fmt.Errorf("%w: no way there", transport.ErrNotSent)
 	}
@@ -261,7 +265,7 @@ func (p *port) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, pa
 	}()
 	select {
 	case a := <-ch:
-		took, arrives := p.n.way(to, p.id)
+		took, arrives := p.n.way(to, p.id, len(a.b))
 		if q.isDown() {
 			return nil, fmt.Errorf("%w: %w", transport.ErrUnknown, errLost)
 		}
@@ -337,7 +341,7 @@ func (l *layer) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, 
 		return nil, err
 	}
 	n := l.p.n
-	took, _ := n.way(l.p.id, id)
+	took, _ := n.way(l.p.id, id, 0)
 	if n.isCut(l.p.id, id) || n.isCut(id, l.p.id) {
 		took = timeout / 4 // until it gives up
 	}
@@ -471,7 +475,7 @@ func (c *conn) Write(b []byte) (int, error) {
 	if c.from.isDown() {
 		return 0, errLost
 	}
-	took, arrives := c.n.way(c.from.id, c.to.id)
+	took, arrives := c.n.way(c.from.id, c.to.id, len(b))
 	held := !arrives && c.n.isCut(c.from.id, c.to.id)
 	if !arrives {
 		took += retransmit // lost on the way, and sent again

@@ -79,6 +79,15 @@ func (d *disk) step() {
 	}
 }
 
+// armCrash makes the power go before the k-th operation from now.
+func (d *disk) armCrash(k int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.off {
+		d.at = d.n + k
+	}
+}
+
 // lose simulates a power loss. mu is held, so no log transaction begins; a running one
 // may or may not be in the copy. Its dependencies were synced before it began, so the
 // log is copied first.

@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
@@ -22,37 +20,49 @@ import (
 type kind int
 
 const (
-	crash      kind = iota // the power of one node goes, at once
-	crashAt                // or before its k-th operation on the disk from now
-	blackout               // the power of all nodes
-	stop                   // a node is shut down in order
-	isolate                // a node is cut from all others
-	oneWay                 // nothing comes from a node to the next one
-	storm                  // messages are late, overtake each other and get lost
-	transfer               // the leadership is handed over
-	lag                    // a node misses so much that it needs a whole state
-	trim                   // markers are made, the log is cut and rewritten
-	reclaim                // segments are rewritten
-	skew                   // a clock is wrong
-	join                   // a fourth node comes in
-	leave                  // a node leaves for good
-	crashTwice             // the power goes, and again before the k-th operation of the restart
-	lagCrash               // the power goes while a whole state comes
-	trimCrash              // or while the log is cut and rewritten
-	joinCrash              // or on a node that joins
-	full                   // one disk is full, or two
-	broken                 // an operation on bodies fails: no space, or the disk is no good
-	unsynced               // the power of the leader goes before it has synced what a follower has
+	crash       kind = iota // the power of one node goes, at once
+	crashAt                 // or before its k-th operation on the disk from now
+	blackout                // the power of all nodes
+	stop                    // a node is shut down in order
+	isolate                 // a node is cut from all others
+	oneWay                  // nothing comes from a node to the next one
+	storm                   // messages are late, overtake each other and get lost
+	transfer                // the leadership is handed over
+	lag                     // a node misses so much that it needs a whole state
+	trim                    // markers are made, the log is cut and rewritten
+	reclaim                 // segments are rewritten
+	skew                    // a clock is wrong
+	join                    // another node comes in
+	leave                   // a node leaves for good
+	crashTwice              // the power goes, and again before the k-th operation of the restart
+	lagCrash                // the power goes while a whole state comes
+	trimCrash               // or while the log is cut and rewritten
+	joinCrash               // or on a node that joins
+	full                    // one disk is full, or two
+	broken                  // an operation on bodies fails: no space, or the disk is no good
+	unsynced                // the power of the leader goes before it has synced what a follower has
+	demote                  // a voter becomes a standby
+	promote                 // a standby becomes a voter
+	changeCrash             // the power of the leader goes while it takes a node's vote
+	siteCrash               // the power of two nodes goes
+	siteCut                 // two nodes reach only each other
+	bulk                    // a client fills the queue of a node's link, also during the next events
 	kinds
 )
 
 var kindNames = [kinds]string{
 	"crash", "crashAt", "blackout", "stop", "isolate", "oneWay", "storm", "transfer", "lag", "trim", "reclaim", "skew", "join", "leave",
 	"crashTwice", "lagCrash", "trimCrash", "joinCrash", "full", "broken", "unsynced",
+	"demote", "promote", "changeCrash", "siteCrash", "siteCut", "bulk",
 }
 
 // weights say how often each comes up.
-var weights = [kinds]int{12, 22, 5, 4, 8, 8, 8, 8, 4, 6, 6, 4, 3, 3, 5, 4, 4, 3, 5, 6, 6}
+var weights = [kinds]int{12, 22, 5, 4, 8, 8, 8, 8, 4, 6, 6, 4, 6, 8, 5, 4, 4, 3, 5, 6, 12, 6, 6, 6, 4, 4, 10}
+
+const (
+	maxFounders = 5 // the most nodes at the beginning of a schedule
+	maxJoins    = 2
+)
 
 // event is one line of a schedule.
 type event struct {
@@ -71,13 +81,15 @@ func (e event) String() string {
 // may take several runs.
 type plan struct {
 	seed    uint64
+	nodes   int // at the beginning
+	link    capacity
 	clients int
 	steps   int // of each client
 	slow    time.Duration
 	delay   time.Duration
 	jitter  time.Duration
-	far     [3]time.Duration // what a node adds to the delay of its links
-	logs    bool             // compare logs and bodies after each loss of power
+	far     [maxFounders]time.Duration // what a node adds to the delay of its links
+	logs    bool                       // compare logs and bodies after each loss of power
 	events  []event
 }
 
@@ -89,6 +101,9 @@ func newPlan(seed uint64, steps int) *plan {
 		jitter: time.Duration(rng.IntN(20)) * time.Millisecond, logs: rng.IntN(3) == 0,
 	}
 	p.steps = max(1, (20+rng.IntN(steps))/p.clients)
+	// Half of the clusters have three nodes, because only they take the shortcuts of a pair.
+	p.nodes = []int{3, 3, 4, maxFounders}[rng.IntN(4)]
+	p.link = capacity{mbit: []int{20, 100, 1000}[rng.IntN(3)], queue: time.Duration(20+rng.IntN(280)) * time.Millisecond}
 	total := 0
 	for _, w := range weights {
 		total += w
@@ -96,7 +111,7 @@ func newPlan(seed uint64, steps int) *plan {
 	for range 2 + rng.IntN(5) {
 		n := rng.IntN(total)
 		e := event{
-			after: time.Duration(rng.IntN(700)) * time.Millisecond, node: rng.IntN(3),
+			after: time.Duration(rng.IntN(700)) * time.Millisecond, node: rng.IntN(p.nodes),
 			k: 1 + rng.IntN(60), lasts: time.Duration(rng.IntN(1500)) * time.Millisecond,
 		}
 		for n >= weights[e.what] {
@@ -116,6 +131,7 @@ func newPlan(seed uint64, steps int) *plan {
 func (p *plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d, %d clients of %d steps, network %v + %v + %v, disks %v", p.seed, p.clients, p.steps, p.delay, p.far, p.jitter, p.slow)
+	fmt.Fprintf(&b, ", %d nodes, %d Mbit/s with queues of %v", p.nodes, p.link.mbit, p.link.queue)
 	for _, e := range p.events {
 		fmt.Fprintf(&b, "\n\t%v", e)
 	}
@@ -127,12 +143,15 @@ func (w *world) run() {
 	defer w.end()
 	p := w.plan
 	w.net.set(p.delay, p.jitter, 0)
-	w.net.far = map[cluster.NodeID]time.Duration{nodeID(0): p.far[0], nodeID(1): p.far[1], nodeID(2): p.far[2]}
+	w.net.link = p.link
+	for i, far := range p.far {
+		w.net.far[nodeID(i)] = far
+	}
 	// The clocks go on from where the image stopped.
 	if pause(w.ctx, time.Hour) != nil {
 		return
 	}
-	for i := range 3 {
+	for i := range p.nodes {
 		n, err := w.addNode(i)
 		if err == nil {
 			err = n.start()
@@ -192,6 +211,7 @@ func (w *world) lose(n *node) {
 
 func (w *world) happen(e event) {
 	n := w.nodes[e.node]
+	other := w.nodes[(e.node+1)%len(w.nodes)]
 	wait := func() { _ = pause(w.ctx, e.lasts) } // the end of the schedule ends the fault as well
 	switch e.what {
 	case crash:
@@ -199,11 +219,7 @@ func (w *world) happen(e event) {
 		wait()
 		w.restart(n)
 	case crashAt:
-		n.disk.mu.Lock()
-		if !n.disk.off {
-			n.disk.at = n.disk.n + e.k
-		}
-		n.disk.mu.Unlock()
+		n.disk.armCrash(e.k)
 		wait()
 		w.lose(n)
 		w.restart(n)
@@ -228,7 +244,7 @@ func (w *world) happen(e event) {
 		wait()
 		w.net.heal()
 	case oneWay:
-		w.net.split(n.id, w.nodes[(e.node+1)%3].id)
+		w.net.split(n.id, other.id)
 		wait()
 		w.net.heal()
 	case storm:
@@ -268,7 +284,6 @@ func (w *world) happen(e event) {
 		wait()
 	case full:
 		n.full.Store(int32(1 + e.k%2))
-		other := w.nodes[(e.node+1)%3]
 		if e.k%3 == 0 {
 			other.full.Store(int32(1 + e.k%2))
 		}
@@ -315,14 +330,24 @@ func (w *world) happen(e event) {
 		w.restart(n)
 	case trimCrash:
 		w.burst()
-		n.disk.mu.Lock()
-		if !n.disk.off {
-			n.disk.at = n.disk.n + e.k
-		}
-		n.disk.mu.Unlock()
+		n.disk.armCrash(e.k)
 		w.trimAll()
 		w.lose(n)
 		w.restart(n)
+	case demote, promote, changeCrash:
+		w.changeVote(e)
+	case siteCrash:
+		w.lose(n)
+		w.lose(other)
+		wait()
+		w.restart(n)
+		w.restart(other)
+	case siteCut:
+		w.isolate(n, other)
+		wait()
+		w.net.heal()
+	case bulk:
+		w.net.fillQueue(direction{n.id, e.k%2 == 0}, 3*e.lasts)
 	case leave:
 		if e.k%2 == 0 {
 			w.leaveFor(n, 5*time.Second)
@@ -330,9 +355,13 @@ func (w *world) happen(e event) {
 	}
 }
 
-func (w *world) isolate(n *node) {
+// isolate cuts some nodes from all others.
+func (w *world) isolate(nodes ...*node) {
 	for _, o := range w.nodes {
-		if o != n {
+		if slices.Contains(nodes, o) {
+			continue
+		}
+		for _, n := range nodes {
 			w.net.split(n.id, o.id)
 			w.net.split(o.id, n.id)
 		}
@@ -349,7 +378,7 @@ func (w *world) loseUnsynced(e event) {
 	l.leave()
 	// Time stands still while a goroutine waits for a mutex, and the log holds one while it
 	// syncs a change of members.
-	if len(w.nodes) != 3 || len(w.alive()) != 3 || slices.ContainsFunc(w.nodes, func(n *node) bool { return n.leaving }) {
+	if w.votesChanged || len(w.nodes) != 3 || len(w.alive()) != 3 || slices.ContainsFunc(w.nodes, func(n *node) bool { return n.leaving }) {
 		return
 	}
 	follower, third := w.nodes[(l.n.i+1+e.k%2)%3], w.nodes[(l.n.i+2-e.k%2)%3]
@@ -430,97 +459,4 @@ func (w *world) trimAll() {
 		}
 		p.leave()
 	}
-}
-
-// takeIn starts a fourth node, once, whose power goes before its k-th operation
-// unless k is 0, and has it join.
-func (w *world) takeIn(k int) *node {
-	if len(w.nodes) != 3 {
-		return nil
-	}
-	n, err := w.addNode(3)
-	if err == nil {
-		n.joining.Store(true)
-		n.arm = k
-		err = n.start()
-	}
-	if err != nil {
-		w.violation("join: %v", err)
-		return nil
-	}
-	w.bg.Go(func() { w.join(n) })
-	return n
-}
-
-// join takes a node in, however long that takes.
-func (w *world) join(n *node) {
-	ok := w.until(2*time.Minute, func() bool {
-		l := w.leader(time.Second)
-		if l == nil {
-			return false
-		}
-		defer l.leave()
-		ctx, cancel := context.WithTimeout(l.ctx, 2*time.Second)
-		defer cancel()
-		// It asks by itself, once its own group runs.
-		p := w.proc(n.i)
-		if p == nil || !p.enter() {
-			return false
-		}
-		n.asked.Store(true)
-		p.leave()
-		err := l.group.AddNonvoter(ctx, n.id, n.disk.inc)
-		if err == nil {
-			err = l.group.Promote(ctx, n.id, false)
-		}
-		if err != nil && !errors.Is(err, group.ErrBehind) && !errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, group.ErrNotLeader) {
-			w.note("not joined yet: %v", err)
-		}
-		return err == nil
-	})
-	if !ok {
-		w.violation("node %d does not become a voter", n.i)
-	}
-	n.joining.Store(false)
-	if p := w.proc(n.i); p != nil {
-		p.fresh.Store(false)
-	}
-}
-
-// leaveFor removes a node from the group; it is gone once that was answered.
-func (w *world) leaveFor(n *node, patience time.Duration) {
-	out := false
-	n.leaving = !w.until(patience, func() bool {
-		l := w.leader(time.Second)
-		if l == nil {
-			return false
-		}
-		defer l.leave()
-		ctx, cancel := context.WithTimeout(l.ctx, 2*time.Second)
-		defer cancel()
-		members := l.group.Configuration()
-		if out = !slices.ContainsFunc(members, func(m group.Member) bool { return m.Node == n.id }); out {
-			return true
-		}
-		if len(members) < 3 {
-			return true // it stays: the cluster would be too small
-		}
-		if l.n == n {
-			if err := l.group.TransferLeadership(ctx, cluster.NodeID{}); err != nil {
-				w.note("not handed over: %v", err)
-			}
-			return false
-		}
-		out = l.group.Remove(ctx, n.id, false) == nil
-		return out
-	})
-	if out {
-		n.gone = true
-		w.lose(n)
-	}
-	// If it is leaving still, it may be out or in: that is ended at the end.
-}
-
-func (w *world) alive() (ns []*node) {
-	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.gone })
 }

@@ -31,15 +31,15 @@ var (
 
 // lab is what all schedules of a run share.
 type lab struct {
-	t    *testing.T
-	ring *keyring.Ring
-	img  *image
-	dir  string
+	t      *testing.T
+	ring   *keyring.Ring
+	images map[int]*image // by the number of nodes
+	dir    string
 }
 
 func newLab(t *testing.T) *lab {
 	t.Helper()
-	l := &lab{t: t}
+	l := &lab{t: t, images: map[int]*image{}}
 	// A schedule makes much and keeps little.
 	former := debug.SetGCPercent(400)
 	t.Cleanup(func() { debug.SetGCPercent(former) })
@@ -70,11 +70,13 @@ func newLab(t *testing.T) *lab {
 			t.Error(err)
 		}
 	})
-	synctest.Test(t, func(t *testing.T) {
-		l.img, err = makeImage(l.ring, filepath.Join(l.dir, "image"))
-	})
-	if err != nil {
-		t.Fatalf("the image: %v", err)
+	for nodes := 3; nodes <= maxFounders; nodes++ {
+		synctest.Test(t, func(t *testing.T) {
+			l.images[nodes], err = makeImage(l.ring, filepath.Join(l.dir, fmt.Sprint("image", nodes)), nodes)
+		})
+		if err != nil {
+			t.Fatalf("the image: %v", err)
+		}
 	}
 	return l
 }
@@ -120,7 +122,7 @@ func (l *lab) run(t *testing.T, p *plan) (w *world, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	w = newWorld(p, l.img, l.ring, dir)
+	w = newWorld(p, l.images[p.nodes], l.ring, dir)
 	defer func() {
 		// The bubble ends with goroutines that wait forever.
 		if r := recover(); r != nil {
@@ -179,7 +181,7 @@ func TestSchedules(t *testing.T) {
 						l.shrink(t, p)
 						return
 					}
-					entries.Add(int64(w.hist.at() - l.img.base))
+					entries.Add(int64(w.hist.at() - w.img.base))
 					ops.Add(int64(len(w.ops)))
 					installs.Add(int64(w.installs))
 				}

@@ -38,6 +38,8 @@ type world struct {
 	bg    sync.WaitGroup
 	nodes []*node
 
+	votesChanged bool // a demotion or promotion was asked for
+
 	mu         sync.Mutex // also node.proc
 	violations []string
 	ops        []opRec
@@ -187,7 +189,7 @@ func (w *world) until(d time.Duration, cond func() bool) bool {
 // there is none.
 func (w *world) leader(d time.Duration) (l *proc) {
 	w.until(d, func() bool {
-		for i := range w.nodes {
+		for i := range w.size() {
 			if p := w.proc(i); p != nil && p.group.IsLeader() && p.enter() {
 				l = p
 				return true
@@ -234,12 +236,11 @@ func verifier() (string, error) {
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, b64(salt), b64(stored[:]), b64(mac("Server Key"))), nil
 }
 
-// makeImage builds a cluster of three with an account, and shuts it down. It
+// makeImage builds a cluster of voters with an account, and shuts it down. It
 // runs in a bubble.
-func makeImage(ring *keyring.Ring, dir string) (img *image, err error) {
+func makeImage(ring *keyring.Ring, dir string, members int) (img *image, err error) {
 	w := newWorld(&plan{slow: 1}, nil, ring, dir)
 	defer w.end()
-	const members = 3
 	for i := range members + 1 {
 		n, err := w.addNode(i)
 		if err != nil {
