@@ -21,7 +21,7 @@ var diskKinds = []kind{
 	{name: "slowfsync", disk: true, play: playSlowFsync},
 	{name: "failfsync", disk: true, play: playFailFsync},
 	{name: "failread", disk: true, play: playFailRead},
-	{name: "journal", disk: true, play: playJournal},
+	{name: "journal", allVote: true, disk: true, play: playJournal},
 	{name: "lostdisk", disk: true, play: playLostDisk},
 }
 

@@ -21,8 +21,9 @@ type field struct {
 	c   *lab.Cluster
 	rec *recorder
 
-	hostile *hostileUser    // nil unless the kind hostileuser is played
-	scripts *hostileScripts // likewise for hostilescripts
+	hostile    *hostileUser    // nil unless the kind hostileuser is played
+	scripts    *hostileScripts // likewise for hostilescripts
+	hasWitness bool
 
 	mu           sync.Mutex
 	changed      chan struct{} // closed and replaced when a node is released
@@ -57,7 +58,7 @@ func newField(c *lab.Cluster, rec *recorder) (*field, error) {
 		member:       make(chan struct{}, 1),
 	}
 	if c.Net != nil {
-		h, err := c.Net.AddHost("guest")
+		h, err := c.AddHost("guest")
 		if err != nil {
 			return nil, err
 		}
@@ -85,7 +86,7 @@ func (f *field) reserveNodes(ctx context.Context, rng *rand.Rand, n int, like *l
 				free = append(free, x)
 			}
 		}
-		if len(f.hurt)+n <= max((len(f.c.Nodes)-1)/2, n) && (n <= (len(f.c.Nodes)-1)/2 || len(f.hurt) == 0) {
+		if len(f.hurt) == 0 || len(f.hurt)+n <= f.countSpareNodes() {
 			rng.Shuffle(len(free), func(i, j int) { free[i], free[j] = free[j], free[i] })
 			if i := slices.Index(free, like); i >= 0 {
 				free[0], free[i] = free[i], free[0]
@@ -258,6 +259,8 @@ type kind struct {
 	// lan, disk and tag mean that the fault needs a simulated network, simulated disks,
 	// or a binary with the build tag faults.
 	lan, disk, tag bool
+	// sites means that the fault needs nodes with sites, and allVote that it counts every node as a voter.
+	sites, allVote bool
 	// alone means that the fault begins in a healthy cluster, and that no other runs beside it.
 	alone bool
 	// play injects the fault once and undoes it, even if ctx ends.
@@ -279,7 +282,7 @@ func faultKinds() []kind {
 		{name: "pair", lan: true, play: playPair},
 		{name: "flap", lan: true, play: playFlap},
 		{name: "slownet", lan: true, play: playSlowNet},
-		{name: "majority", play: playMajority},
+		{name: "majority", allVote: true, play: playMajority},
 		{name: "stranger", play: playStranger},
 		{name: "killall", play: playKillAll},
 		{name: "hostileuser", play: playHostileUser, prepare: (*field).addHostileUser},

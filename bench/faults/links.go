@@ -17,6 +17,8 @@ var linkKinds = []kind{
 	{name: "farnet", lan: true, play: playFarNet},
 	{name: "lag", lan: true, play: playLag},
 	{name: "leaderport", lan: true, play: playLeaderPort},
+	{name: "bulk", lan: true, play: playBulk, prepare: (*field).addBulkUser},
+	{name: "site", lan: true, sites: true, alone: true, play: playSite, prepare: (*field).addWitness},
 }
 
 // playFarNet gives all wires a round trip of 100 to 300 ms for a while.

@@ -15,9 +15,9 @@ import (
 
 // memberKinds are the membership changes.
 var memberKinds = []kind{
-	{name: "joinleave", play: playJoinLeave},
+	{name: "joinleave", lan: true, play: playJoinLeave},
 	{name: "wipe", play: playWipe},
-	{name: "rollback", play: playRollback},
+	{name: "rollback", allVote: true, play: playRollback},
 }
 
 // diskUsage is how many bytes the files of a directory tree take.
@@ -91,7 +91,7 @@ func (f *field) retryCommand(ctx context.Context, what string, try func(at *lab.
 const maxVoters = 5
 
 // joinNode joins a node with an empty data directory and waits until it is complete and, if
-// votes is set, a voter.
+// votes is set, a voter. With sites, any node may remain a standby.
 func (f *field) joinNode(ctx context.Context, n *lab.Node, votes bool) error {
 	if err := f.retryCommand(ctx, n.Name+" joins", func(at *lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 15*time.Second)
@@ -111,7 +111,7 @@ func (f *field) joinNode(ctx context.Context, n *lab.Node, votes bool) error {
 	if err := f.restartNode(n); err != nil {
 		return err
 	}
-	return f.waitComplete(ctx, n, votes)
+	return f.waitComplete(ctx, n, votes && !f.hasSites())
 }
 
 // waitComplete waits until a node holds everything and, if it is to vote, votes

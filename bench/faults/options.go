@@ -22,6 +22,8 @@ type Options struct {
 	Plain      bool          // use loopback, not a simulated network
 	NoDisks    bool          // skip disk faults and the cost of FUSE
 	Nordic     bool          // wires like Stockholm, Oslo, Helsinki
+	Sites      bool          // the nodes name these three sites in turn
+	Unlimited  bool          // links have no limit; otherwise the seed chooses their rate and queue
 	Heal       time.Duration // for a cluster to be healthy again; 0 is 2 min
 	Rules      string        // of unsynced directory operations: posix, loose, ext4; none: by the seed
 	LogEntries int           // entries a log keeps; 0 is 256
@@ -63,4 +65,19 @@ func KindNames() []string {
 		out = append(out, k.name)
 	}
 	return out
+}
+
+// findObstacle returns why a run cannot play a kind of fault, or "" if it can.
+func (o *Options) findObstacle(k kind) string {
+	switch {
+	case k.lan && o.Plain:
+		return "no network of namespaces"
+	case k.disk && o.NoDisks:
+		return "no disks of our own"
+	case k.sites && !o.Sites:
+		return "the nodes name no sites"
+	case k.allVote && o.Sites:
+		return "with sites, not every node votes"
+	}
+	return ""
 }

@@ -26,12 +26,12 @@ import (
 // verification. The Result lists broken promises; an error means that the run itself
 // could not be carried out.
 func Run(ctx context.Context, o Options) (*Result, error) {
-	r := &trial{o: o, res: &Result{Seed: o.Seed, Faults: map[string]int{}}}
-	if err := r.prepare(); err != nil {
+	r, err := newTrial(o)
+	if err != nil {
 		return r.res, err
 	}
 	begin := time.Now()
-	err := r.runRounds(ctx)
+	err = r.runUnderLoad(ctx, r.runRounds)
 	r.res.Seconds = time.Since(begin).Seconds()
 	if r.rec != nil {
 		r.res.Answered, r.res.Refused, r.res.Unknown = r.rec.countOutcomes()
@@ -53,6 +53,11 @@ type trial struct {
 
 	mu      sync.Mutex   // guards res.Faults
 	playing sync.RWMutex // read-locked by each fault, and write-locked by one that runs alone
+}
+
+func newTrial(o Options) (*trial, error) {
+	r := &trial{o: o, res: &Result{Seed: o.Seed, Faults: map[string]int{}}}
+	return r, r.prepare()
 }
 
 func (r *trial) prepare() error {
@@ -80,16 +85,8 @@ func (r *trial) prepare() error {
 		if len(o.Faults) > 0 && !slices.Contains(o.Faults, k.name) {
 			continue
 		}
-		if k.lan && o.Plain {
-			r.res.Left = append(r.res.Left, k.name+": no network of namespaces")
-			continue
-		}
-		if k.disk && o.NoDisks {
-			r.res.Left = append(r.res.Left, k.name+": no disks of our own")
-			continue
-		}
-		if k.name == "joinleave" && o.Plain {
-			r.res.Left = append(r.res.Left, k.name+": no network of namespaces")
+		if obstacle := o.findObstacle(k); obstacle != "" {
+			r.res.Left = append(r.res.Left, k.name+": "+obstacle)
 			continue
 		}
 		r.disks = r.disks || k.disk
@@ -101,7 +98,8 @@ func (r *trial) prepare() error {
 	return nil
 }
 
-func (r *trial) runRounds(ctx context.Context) (err error) {
+// runUnderLoad calls work while the cluster and its clients run.
+func (r *trial) runUnderLoad(ctx context.Context, work func(context.Context) error) (err error) {
 	if err := os.MkdirAll(r.o.Dir, 0o700); err != nil {
 		return err
 	}
@@ -124,6 +122,13 @@ func (r *trial) runRounds(ctx context.Context) (err error) {
 	}
 	if r.o.Nordic {
 		l.Wires = lan.Nordic
+	}
+	if r.o.Sites {
+		l.Sites = sites
+	}
+	if !r.o.Plain && !r.o.Unlimited {
+		l.Capacity = chooseCapacity(r.o.Seed)
+		fmt.Fprintf(r.o.Progress, "%d nodes, each on %s\n", l.Nodes, l.Capacity)
 	}
 	sctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
@@ -164,6 +169,10 @@ func (r *trial) runRounds(ctx context.Context) (err error) {
 	}
 	r.load.start()
 	defer r.load.stopClients()
+	return work(ctx)
+}
+
+func (r *trial) runRounds(ctx context.Context) error {
 	rng := rand.New(rand.NewPCG(r.o.Seed, 0))
 	for begin := time.Now(); ctx.Err() == nil && (r.res.Rounds == 0 || time.Since(begin) < r.o.Duration); {
 		r.res.Rounds++
@@ -238,19 +247,7 @@ func (r *trial) runRound(ctx context.Context, rng *rand.Rand) (bool, error) {
 	if err := r.injectFaults(ctx, rng); err != nil {
 		return false, err
 	}
-	r.rec.logLine("healing")
-	r.field.resetWires()
-	hctx, cancel := context.WithTimeout(ctx, r.o.Heal)
-	defer cancel()
-	healed := time.Now()
-	if err := r.waitHealthy(hctx); err != nil {
-		return false, err
-	}
-	if err := r.answersAgain(hctx); err != nil {
-		return false, err
-	}
-	took := time.Since(healed)
-	violations, err := r.verify(hctx)
+	took, err := r.healAndVerify(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -259,8 +256,25 @@ func (r *trial) runRound(ctx context.Context, rng *rand.Rand) (bool, error) {
 	fmt.Fprintf(r.o.Progress, "round %d  %s  answered %d refused %d unknown %d  (+%d, p50 %s p99 %s)  healthy after %s  %s\n",
 		r.res.Rounds, time.Since(begin).Round(time.Second), a, ref, u, n, p50.Round(time.Millisecond), p99.Round(time.Millisecond),
 		took.Round(100*time.Millisecond), r.describeFaultsSince(was))
-	r.res.Violations = violations
-	return len(violations) == 0, nil
+	return r.res.Held(), nil
+}
+
+// healAndVerify returns how long the cluster took to recover, and records the violations.
+func (r *trial) healAndVerify(ctx context.Context) (took time.Duration, err error) {
+	r.rec.logLine("healing")
+	r.field.resetWires()
+	ctx, cancel := context.WithTimeout(ctx, r.o.Heal)
+	defer cancel()
+	begin := time.Now()
+	if err := r.waitHealthy(ctx); err != nil {
+		return 0, err
+	}
+	if err := r.answersAgain(ctx); err != nil {
+		return 0, err
+	}
+	took = time.Since(begin)
+	r.res.Violations, err = r.verify(ctx)
+	return took, err
 }
 
 func (r *trial) faultCounts() map[string]int {

@@ -3,9 +3,11 @@
 package faults
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -20,6 +22,7 @@ var (
 	duration = flag.Duration("duration", 40*time.Second, "of the faults of each set of kinds")
 	each     = flag.Bool("each", false, "a cluster of its own for every kind")
 	only     = flag.String("faults", "", "kinds to run together, with commas; none is all, in sets")
+	runNodes = flag.Int("nodes", 0, "of the clusters of TestRun; 0 is three, four and five in turn")
 	onlyBug  = flag.String("sabotage", "", "only this deliberate bug")
 	patient  = flag.Bool("patient", false, "the deliberate bugs too that take more than a minute to catch")
 )
@@ -27,10 +30,11 @@ var (
 // sets groups the fault kinds that affect the same component and run together.
 var sets = map[string]string{
 	"processes": "kill stop restart transfer majority killall hostileuser hostilescripts",
-	"wires":     "isolate oneway pair flap slownet farnet lag leaderport",
+	"wires":     "isolate oneway pair flap slownet farnet lag leaderport bulk",
 	"disks":     "power powerall diskfull slowfsync failfsync failread statefile journal",
 	"members":   "lostdisk joinleave wipe rollback",
 	"clocks":    "clock clockskew clockjump stranger",
+	"sites":     "site",
 	"sick":      "sick sickalone",
 }
 
@@ -63,8 +67,9 @@ func play(t *testing.T, o Options) *Result {
 
 // TestRun plays kinds of faults against clusters of their own, set by set or
 // each alone; then all kinds mixed on wires of Nordic length; then with five
-// nodes; then on loopback without a network or disks of our own. With -short, the seed
-// chooses one set, and the mix is the last run.
+// nodes, without and with sites; then on loopback without a network or disks of our own. The other
+// clusters have three, four and five nodes in turn. With -short, the seed chooses one set, and the
+// mix is the last run.
 func TestRun(t *testing.T) {
 	t.Logf("seed %d", *seed)
 	// With the tag faults clocks can be put wrong; nothing else is different.
@@ -72,7 +77,11 @@ func TestRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	turn := rand.New(rand.NewPCG(*seed, 0)).IntN(3)
 	run := func(name string, o Options) {
+		turn++
+		o.Nodes = cmp.Or(o.Nodes, *runNodes, 3+turn%3)
+		o.Sites = o.Sites || slices.Contains(o.Faults, "site")
 		t.Run(name, func(t *testing.T) {
 			o.Bin, o.Seed = bin, *seed
 			if o.Round == 0 {
@@ -108,6 +117,7 @@ func TestRun(t *testing.T) {
 		return
 	}
 	run("five", Options{Duration: *duration, Nodes: 5, Nordic: true})
+	run("five-in-sites", Options{Duration: *duration * 2, Nodes: 5, Nordic: true, Sites: true})
 	run("plain", Options{Duration: *duration / 2, Plain: true, NoDisks: true})
 }
 
@@ -178,7 +188,7 @@ func TestSabotage(t *testing.T) {
 					duration = min(duration, 15*time.Second) // damage goes unnoticed mostly in a young database
 				}
 				res := play(t, Options{
-					Bin: bin, Seed: seed, Duration: duration, Round: c.round, Think: 60 * time.Millisecond,
+					Bin: bin, Seed: seed, Duration: duration, Round: c.round, Think: 60 * time.Millisecond, Unlimited: true,
 					Faults: strings.Split(c.faults, ","), LogEntries: c.log, Erase: 7 * 24 * time.Hour, Heal: 40 * time.Second, Rules: "posix",
 				})
 				t.Logf("seed %d, after %s, round %d: %s%v", seed, time.Since(begin).Round(time.Second), res.Rounds, res.Failure, res.Violations[:min(3, len(res.Violations))])

@@ -28,6 +28,10 @@ var witness = lab.Account{Address: "witness@altmail.example", Password: "the-pas
 const serviceTime = 3 * time.Minute
 
 func (f *field) addWitness(ctx context.Context) error {
+	if f.hasWitness {
+		return nil
+	}
+	f.hasWitness = true
 	return f.c.AddAccount(ctx, f.c.Nodes[0], witness)
 }
 

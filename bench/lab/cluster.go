@@ -40,6 +40,7 @@ type Cluster struct {
 	Net      *lan.Network // nil on loopback
 
 	demo      *process.Process // nil unless altmail demo formed the cluster
+	placed    int              // nodes that got a site
 	benchmark bool             // made by Launch.StartBenchmark
 	relays    []*delay.Relay   // in front of the cluster ports, for Launch.RTT
 }
@@ -262,7 +263,10 @@ func (c *Cluster) Wait(ctx context.Context, cond func() (bool, error)) error {
 type Status struct {
 	Self    string `json:"self"`
 	Healthy bool   `json:"healthy"`
-	Nodes   []struct {
+	Service struct {
+		SiteMayFail bool `json:"site_may_fail"`
+	} `json:"service"`
+	Nodes []struct {
 		ID        string `json:"id"`
 		Name      string `json:"name"`
 		Reachable bool   `json:"reachable"`

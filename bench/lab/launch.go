@@ -35,6 +35,10 @@ type Launch struct {
 	Network *lan.Network
 	// Wires are the undisturbed wires of the network; nil adds no delay.
 	Wires lan.Profile
+	// Capacity, unless zero, limits the link of each host in the network, and makes it use CUBIC.
+	Capacity lan.Capacity
+	// Sites, if set, are given to new nodes in turn.
+	Sites []string
 	// RTT puts nodes on loopback apart. Only StartBenchmark supports unequal times.
 	RTT RTT
 	// LogEntries and EraseWithin are small so that logs are cut and states
@@ -198,6 +202,9 @@ func (c *Cluster) writeConfig(n *Node, addrs []string, tables string) error {
 		fmt.Fprintf(&b, "addresses = ['%s']\n", strings.Join(c.Launch.Addresses(n), "', '"))
 	}
 	fmt.Fprintf(&b, "[key]\nsource = \"file\"\nfile = %q\n[cluster]\nlisten = %q\n", n.path("unlock.key"), addrs[0])
+	if n.Site != "" {
+		fmt.Fprintf(&b, "site = %q\n", n.Site)
+	}
 	if n.advertise != "" {
 		fmt.Fprintf(&b, "advertise = %q\n", n.advertise)
 	}
@@ -227,6 +234,10 @@ func (c *Cluster) writeConfig(n *Node, addrs []string, tables string) error {
 // is nil.
 func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Node, err error) {
 	n, l := c.newNode(name), c.Launch
+	if len(l.Sites) > 0 {
+		n.Site = l.Sites[c.placed%len(l.Sites)]
+		c.placed++
+	}
 	// The socket is outside the data directory, because a simulated disk may hang.
 	n.Socket = n.path("admin.sock")
 	tables := fmt.Sprintf("[admin]\nsocket = %q\n[store]\n", n.Socket)
@@ -243,7 +254,7 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 	if c.Net != nil {
 		n.Host = host
 		if host == nil {
-			n.Host, err = c.Net.AddHost(name)
+			n.Host, err = c.AddHost(name)
 			if err != nil {
 				return nil, err
 			}
@@ -283,6 +294,16 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 		}
 	}
 	return n, nil
+}
+
+// AddHost adds a host with the Capacity of the launch to the simulated network.
+func (c *Cluster) AddHost(name string) (*lan.Host, error) {
+	h, err := c.Net.AddHost(name)
+	if err != nil || c.Launch.Capacity.Rate == 0 {
+		return h, err
+	}
+	h.SetCapacity(c.Launch.Capacity)
+	return h, h.UseCubic()
 }
 
 // Join makes a node a member with a token from another and serves it.

@@ -36,6 +36,7 @@ type Node struct {
 	POP3        string `json:"pop3"`        // likewise
 	POP3S       string `json:"pop3s"`       // only in a demo
 
+	Site string    `json:"-"` // one of Launch.Sites
 	Host *lan.Host `json:"-"` // set in a simulated network
 	Disk *disk.FS  `json:"-"` // under the data directory, where there is one
 	// Relay is in front of the cluster port, if the nodes are apart on loopback.
