@@ -120,17 +120,17 @@ func cmdDrain(ts *testscript.TestScript, neg bool, args []string) {
 		c.say(hello, "250 ")
 		return c
 	}
-	const imapEnd, smtpEnd = "* BYE [UNAVAILABLE]", "421 4.3.2"
+	const imapEnd, imapWake, smtpEnd = "* BYE [UNAVAILABLE]", "* OK Server is shutting down", "421 4.3.2"
 	clients := []struct {
 		c   *lineClient
 		end string
 	}{
 		{imap("imap before login"), imapEnd},
-		{imap("imap after login", login), imapEnd},
-		{imap("imap with a mailbox", login, "b SELECT INBOX"), imapEnd},
-		{imap("imap in IDLE", login, "b SELECT INBOX", "c IDLE"), imapEnd},
-		{imap("imap in IDLE without a mailbox", login, "c IDLE"), imapEnd},
-		{imap("imap with NOTIFY", login, "b NOTIFY SET (PERSONAL (MessageNew MessageExpunge))"), imapEnd},
+		{imap("imap after login", login), imapWake},
+		{imap("imap with a mailbox", login, "b SELECT INBOX"), imapWake},
+		{imap("imap in IDLE", login, "b SELECT INBOX", "c IDLE"), imapWake},
+		{imap("imap in IDLE without a mailbox", login, "c IDLE"), imapWake},
+		{imap("imap with NOTIFY", login, "b NOTIFY SET (PERSONAL (MessageNew MessageExpunge))"), imapWake},
 		{smtp("smtp", "EHLO client.example"), smtpEnd},
 		{smtp("submission", "EHLO client.example"), smtpEnd},
 		{smtp("lmtp", "LHLO client.example"), smtpEnd},

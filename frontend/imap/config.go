@@ -17,7 +17,7 @@ type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 	Feed   *change.Feed
-	// Conns and Logins are shared with the other protocols. The Shutdown of Conns says BYE to all clients.
+	// Conns and Logins are shared with the other protocols. The Shutdown of Conns sends all clients away.
 	Conns  *session.Registry
 	Logins *session.Logins
 	// TLS is for STARTTLS and for implicit TLS; nil for none.

@@ -27,7 +27,7 @@ func TestNotifyEnds(t *testing.T) {
 	if err := k.srv.conns.Shutdown(ctx); err != nil {
 		t.Fatal(err)
 	}
-	c.closed("* BYE [UNAVAILABLE] Server is shutting down, connect again")
+	c.closed("* OK Server is shutting down, connect again")
 
 	k = newKit(t, func(c *Config) { c.Limits.Idle = 50 * time.Millisecond })
 	c = k.login("alice")

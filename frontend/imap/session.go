@@ -245,7 +245,7 @@ func (s *clientSession) serve(implicitTLS bool) {
 	}
 }
 
-// sayGoodbye sends the BYE for the error that ends the connection, if the client can still get one.
+// sayGoodbye sends the last line for the error that ends the connection, if the client can still get one.
 func (s *clientSession) sayGoodbye(err error) {
 	switch {
 	case errors.Is(err, errLogout):
@@ -253,7 +253,7 @@ func (s *clientSession) sayGoodbye(err error) {
 		s.srv.stats.lost.Add(1)
 		s.srv.log.Debug("imap: client is gone", "err", s.w.Err())
 	case errors.Is(err, errShutdown):
-		s.bye(goimap.ResponseCodeUnavailable, "Server is shutting down, connect again")
+		s.sendAway()
 	case errors.Is(err, errKicked):
 		s.bye("", "Connection ended by an operator")
 	case errors.Is(err, errLoginDue):
@@ -263,7 +263,7 @@ func (s *clientSession) sayGoodbye(err error) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		// A shutdown or an operator interrupts a read with a deadline in the past.
 		if why := s.link.Ending(); errors.Is(why, errShutdown) {
-			s.bye(goimap.ResponseCodeUnavailable, "Server is shutting down, connect again")
+			s.sendAway()
 		} else if why != nil {
 			s.bye("", "Connection ended by an operator")
 		} else {
@@ -289,6 +289,21 @@ func (s *clientSession) sayGoodbye(err error) {
 		}
 		s.srv.log.Debug("imap: connection ended", "err", err)
 	}
+}
+
+// sendAway sends the last line to a client that should go on at another node.
+//
+// A client that has logged in gets an untagged OK instead of the BYE of RFC 9051 section 3.4. After BYE
+// or a plain close, Thunderbird 153.9 stays away until its next check, for up to ten minutes. The OK
+// makes it end IDLE, notice the close and connect again (TestThunderbirdComesBack). Geary 46 connects
+// again after a close, but not after BYE.
+func (s *clientSession) sendAway() {
+	const text = "Server is shutting down, connect again"
+	if s.account == nil {
+		s.bye(goimap.ResponseCodeUnavailable, text)
+		return
+	}
+	s.w.Status("*", goimap.StatusResponseTypeOK, "", text)
 }
 
 // bye sends BYE and ignores errors.

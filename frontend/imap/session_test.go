@@ -260,9 +260,10 @@ func TestShutdown(t *testing.T) {
 		defer cancel()
 		done <- k.srv.conns.Shutdown(ctx)
 	}()
-	for _, c := range []*client{waiting, idling, half, fresh} {
-		c.closed("* BYE [UNAVAILABLE] Server is shutting down")
+	for _, c := range []*client{waiting, idling, half} {
+		c.closed("* OK Server is shutting down")
 	}
+	fresh.closed("* BYE [UNAVAILABLE] Server is shutting down")
 	if err := <-done; err != nil {
 		t.Error(err)
 	}

@@ -132,8 +132,7 @@ type WatchedNode struct {
 	Confirm func(context.Context) error
 	// Verdict returns how the node compares with the others.
 	Verdict func() *fitness.Verdict
-	// DropClients closes all connections of clients, and returns their number. It sends no BYE: Geary 46
-	// connects again at once after a lost connection, but not after BYE.
+	// DropClients closes all connections of clients, and returns their number.
 	DropClients func() int
 }
 

@@ -289,7 +289,7 @@ type Conn struct {
 	born     time.Time
 	cancel   context.CancelFunc
 	kicked   atomic.Bool
-	released atomic.Bool                   // by ReleaseGradually
+	released atomic.Bool                   // by askToLeave
 	identity atomic.Pointer[sasl.Identity] // nil before a login
 
 	account mailstore.AccountID // 0 before login; guarded by Registry.mu

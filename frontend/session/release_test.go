@@ -47,6 +47,25 @@ func TestClientsLeaveGradually(t *testing.T) {
 	}
 }
 
+// A session that hangs keeps no other from its last line, and later clients are served.
+func TestReleaseAll(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := New(10, slog.New(slog.DiscardHandler))
+		connectSilently(r, func(*Conn) { <-r.Closing() })
+		connectSilently(r, func(c *Conn) {
+			if _, err := c.Raw.Read(make([]byte, 1)); c.Ending() != ErrShutdown || c.Context.Err() != nil {
+				t.Errorf("the read ended with %v, and the connection with %v", err, c.Ending())
+			}
+		})
+		if left := r.ReleaseAll(); left != 1 || r.IsClosed() {
+			t.Errorf("%d clients have left; the registry is closed: %t", left, r.IsClosed())
+		}
+		if err := r.Shutdown(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // runOneClient calls run for one connection, on a simulated clock.
 func runOneClient(t *testing.T, run func(*testing.T, *Conn)) {
 	synctest.Test(t, func(t *testing.T) {

@@ -26,74 +26,14 @@ const autosync = "mail.server.default.autosync_offline_stores"
 // the download. Afterwards new mail must arrive by IDLE, and another client must see
 // flag changes.
 func thunderbird(s *seat) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		s.Fatal(err)
-	}
-	port := l.Addr().(*net.TCPAddr).Port
-	if err := l.Close(); err != nil {
-		s.Fatal(err)
-	}
-	s.prefs("profile/user.js", map[string]any{
-		"marionette.port":                            port,
-		"mail.serverDefaultStoreContractID":          "@mozilla.org/msgstore/maildirstore;1",
-		"mail.server.default.use_condstore":          true,
-		"mail.imap.use_status_for_biff":              true,
-		"mailnews.database.global.indexer.enabled":   false,
-		"mailnews.start_page.enabled":                false,
-		"mail.provider.suppress_dialog_on_startup":   true,
-		"mail.shell.checkDefaultClient":              false,
-		"mail.spotlight.firstRunDone":                true,
-		"mail.chat.enabled":                          false,
-		"mail.prompt_purge_threshhold":               false,
-		"datareporting.policy.dataSubmissionEnabled": false,
-		"toolkit.telemetry.enabled":                  false,
-		"app.update.enabled":                         false,
-		"extensions.update.enabled":                  false,
-		"network.captive-portal-service.enabled":     false,
-		"network.connectivity-service.enabled":       false,
-		"services.settings.server":                   "",
-		"mailnews.auto_config.fetchFromISP.enabled":  false,
-		"mail.inappnotifications.enabled":            false,
-		"mail.server.default.timeout":                240,
-		"mailnews.tcptimeout":                        240,
-		autosync:                                     false,
-	})
-	p := s.start("thunderbird", "--headless", "--marionette", "--remote-allow-system-access", "--no-remote", "--profile", s.dir+"/profile")
-	m := s.drive(p, port)
-
 	size := 0
 	for _, x := range s.want {
 		size += len(x.Raw)
 	}
 	held := s.relay.hold(int64(size / 2))
-	m.js(nil, `
-let [port, user, password, ca] = args;
-Cc["@mozilla.org/security/x509certdb;1"].getService(Ci.nsIX509CertDB).addCertFromBase64(ca, "C,,");
-let login = Cc["@mozilla.org/login-manager/loginInfo;1"].createInstance(Ci.nsILoginInfo);
-login.init("imap://localhost", null, "imap://localhost", user, password, "", "");
-await Services.logins.addLoginAsync(login);
-let server = MailServices.accounts.createIncomingServer(user, "localhost", "imap");
-server.port = port;
-server.socketType = Ci.nsMsgSocketType.SSL;
-server.authMethod = Ci.nsMsgAuthMethod.passwordCleartext;
-server.QueryInterface(Ci.nsIImapIncomingServer).offlineDownload = true;
-let account = MailServices.accounts.createAccount();
-account.incomingServer = server;
-let identity = MailServices.accounts.createIdentity();
-identity.email = user;
-account.addIdentity(identity);
-server.performExpand(null);
-`, atoi(s, s.relay.port), s.account.Address, s.account.Password, der64(s, s.h.ca))
-	patience := time.Minute + time.Duration(len(s.want))*50*time.Millisecond
-	s.until(patience, "it does not list the messages", func() bool {
-		if m.inbox().Total == len(s.want) {
-			return true
-		}
-		m.follow()
-		return false
-	})
-	s.until(patience, "it does not come to the middle", func() bool {
+	p, m := s.startThunderbird()
+	m.listInbox()
+	s.until(s.estimateSyncTime(), "it does not come to the middle", func() bool {
 		select {
 		case <-held:
 			return true
@@ -152,6 +92,7 @@ folder.addKeywordsToMessages(found, "$label1");
 		return slices.Contains(f, `\Seen`) && slices.ContainsFunc(f, func(f string) bool { return strings.EqualFold(f, "$label1") })
 	})
 	_, seen := s.look("INBOX")
+	var err error
 	if !s.soon(time.Minute, func() bool {
 		err = compare(onDisk(s, store), raws(seen), 2)
 		return err == nil
@@ -163,6 +104,82 @@ folder.addKeywordsToMessages(found, "$label1");
 	if err := p.end(); err != nil {
 		s.Errorf("it ended with %v\n%s", err, p.out.String())
 	}
+}
+
+// startThunderbird starts Thunderbird with an account that leads to the relay, over TLS.
+func (s *seat) startThunderbird() (*process, *marionette) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		s.Fatal(err)
+	}
+	port := l.Addr().(*net.TCPAddr).Port
+	if err := l.Close(); err != nil {
+		s.Fatal(err)
+	}
+	s.prefs("profile/user.js", map[string]any{
+		"marionette.port":                            port,
+		"mail.serverDefaultStoreContractID":          "@mozilla.org/msgstore/maildirstore;1",
+		"mail.server.default.use_condstore":          true,
+		"mail.imap.use_status_for_biff":              true,
+		"mailnews.database.global.indexer.enabled":   false,
+		"mailnews.start_page.enabled":                false,
+		"mail.provider.suppress_dialog_on_startup":   true,
+		"mail.shell.checkDefaultClient":              false,
+		"mail.spotlight.firstRunDone":                true,
+		"mail.chat.enabled":                          false,
+		"mail.prompt_purge_threshhold":               false,
+		"datareporting.policy.dataSubmissionEnabled": false,
+		"toolkit.telemetry.enabled":                  false,
+		"app.update.enabled":                         false,
+		"extensions.update.enabled":                  false,
+		"network.captive-portal-service.enabled":     false,
+		"network.connectivity-service.enabled":       false,
+		"services.settings.server":                   "",
+		"mailnews.auto_config.fetchFromISP.enabled":  false,
+		"mail.inappnotifications.enabled":            false,
+		"mail.server.default.timeout":                240,
+		"mailnews.tcptimeout":                        240,
+		autosync:                                     false,
+	})
+	p := s.start("thunderbird", "--headless", "--marionette", "--remote-allow-system-access", "--no-remote", "--profile", s.dir+"/profile")
+	m := s.drive(p, port)
+
+	m.js(nil, `
+let [port, user, password, ca] = args;
+Cc["@mozilla.org/security/x509certdb;1"].getService(Ci.nsIX509CertDB).addCertFromBase64(ca, "C,,");
+let login = Cc["@mozilla.org/login-manager/loginInfo;1"].createInstance(Ci.nsILoginInfo);
+login.init("imap://localhost", null, "imap://localhost", user, password, "", "");
+await Services.logins.addLoginAsync(login);
+let server = MailServices.accounts.createIncomingServer(user, "localhost", "imap");
+server.port = port;
+server.socketType = Ci.nsMsgSocketType.SSL;
+server.authMethod = Ci.nsMsgAuthMethod.passwordCleartext;
+server.QueryInterface(Ci.nsIImapIncomingServer).offlineDownload = true;
+let account = MailServices.accounts.createAccount();
+account.incomingServer = server;
+let identity = MailServices.accounts.createIdentity();
+identity.email = user;
+account.addIdentity(identity);
+server.performExpand(null);
+`, atoi(s, s.relay.port), s.account.Address, s.account.Password, der64(s, s.h.ca))
+	return p, m
+}
+
+// estimateSyncTime returns how long Thunderbird may take for a pass over INBOX.
+func (s *seat) estimateSyncTime() time.Duration {
+	return time.Minute + time.Duration(len(s.want))*50*time.Millisecond
+}
+
+// listInbox opens INBOX, and waits until Thunderbird lists all its messages.
+func (m *marionette) listInbox() {
+	s := m.s
+	s.until(s.estimateSyncTime(), "it does not list the messages", func() bool {
+		if m.inbox().Total == len(s.want) {
+			return true
+		}
+		m.follow()
+		return false
+	})
 }
 
 // onDisk returns the messages of a store without the lines that Thunderbird prepends.

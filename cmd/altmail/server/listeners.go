@@ -59,6 +59,13 @@ func (n *Node) releaseClients(ctx context.Context) {
 	n.conns.ReleaseGradually(ctx)
 }
 
+// dropClients ends all connections of clients, and returns their number. Sessions that wait get a last
+// line first, which wakes their clients.
+func (n *Node) dropClients() int {
+	left := n.conns.ReleaseAll()
+	return left + n.gate.CloseAll()
+}
+
 // drainGradually is drain for a node that leaves its cluster.
 func (n *Node) drainGradually(ctx context.Context) error {
 	n.releaseClients(ctx)
@@ -114,7 +121,7 @@ func (n *Node) serveListeners() error {
 		ID:          n.port.Self(),
 		Confirm:     n.confirmMajority,
 		Verdict:     n.node.Verdict,
-		DropClients: n.gate.CloseAll,
+		DropClients: n.dropClients,
 	}
 	n.runTask(func(ctx context.Context) { n.ports.WatchMajority(ctx, n.log, ports, watched) })
 	for _, serve := range servers {
