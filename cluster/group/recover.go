@@ -136,21 +136,35 @@ type StoppedReplica struct {
 	Changed time.Time
 	// Damaged is the reason why the log is unusable. Only the state remains then.
 	Damaged error
+	// First is the index of the oldest entry in the log, or Index+1 if there is none.
+	First uint64
+
+	store *logstore.Store
 }
 
-// Look inspects this node's replica of a group that lost its majority. The directory
+// ReadEntry returns an entry between First and Index. It works only during Inspect.
+func (r StoppedReplica) ReadEntry(index uint64) (cluster.Entry, error) {
+	var l raft.Log
+	if err := r.store.GetLog(index, &l); err != nil {
+		return cluster.Entry{}, fmt.Errorf("group %s: entry %d: %w", r.Group, index, err)
+	}
+	return entryOf(&l)
+}
+
+// Inspect calls visit with this node's replica of a group that lost its majority. The directory
 // must not be in use. It takes the same options as Recover and changes no more than a
 // normal start.
-func Look(o Options) (replica StoppedReplica, err error) {
+func Inspect(o Options, visit func(StoppedReplica) error) (err error) {
 	o.Create, o.Bootstrap = false, false
 	if err := o.checkLocal(); err != nil {
-		return replica, err
+		return err
 	}
 	var broken error
 	o.Fatal = func(err error) { broken = err }
-	replica.Group = o.Group
+	replica := StoppedReplica{Group: o.Group}
 	replica.Applied, replica.Term = o.Machine.Applied()
 	replica.Index = replica.Applied
+	replica.First = replica.Index + 1
 	if ms := o.Machine.Time(); ms > 0 {
 		replica.Heard = time.UnixMilli(int64(ms))
 	}
@@ -159,17 +173,19 @@ func Look(o Options) (replica StoppedReplica, err error) {
 	err = g.openDisk()
 	if Lost(err) {
 		replica.Damaged = err
-		return replica, nil
+		return visit(replica)
 	}
 	if err != nil {
-		return replica, err
+		return err
 	}
 	defer func() {
 		g.pins.releaseUnlogged(g.pins.takeAll())
 		err = errors.Join(err, broken, g.store.Close())
 	}()
-	err = g.readLogEnd(&replica)
-	return replica, err
+	if err := g.readLogEnd(&replica); err != nil {
+		return err
+	}
+	return visit(replica)
 }
 
 // readLogEnd reads the log backwards, as far as the newest command, and notes in replica what it
@@ -187,6 +203,7 @@ func (g *Group) readLogEnd(replica *StoppedReplica) error {
 		return nil
 	}
 
+	replica.First, replica.store = first, g.store
 	for i := last; i >= first; i-- {
 		var l raft.Log
 		if err := g.store.GetLog(i, &l); err != nil {

@@ -26,7 +26,7 @@ func TestRecover(t *testing.T) {
 	}
 	w.nodes = []*testNode{n}
 	o := n.options()
-	held, err := Look(o)
+	held, err := describeStopped(o)
 	if err != nil || held.Damaged != nil || held.Index < held.Applied || held.Term == 0 || held.Changed.IsZero() || held.Heard.Before(held.Changed) {
 		t.Fatalf("%+v, %v", held, err)
 	}
@@ -63,7 +63,15 @@ func TestRecover(t *testing.T) {
 	if err := os.Remove(filepath.Join(n.dir, logstore.FileName)); err != nil {
 		t.Fatal(err)
 	}
-	if held, err := Look(n.options()); err != nil || !Lost(held.Damaged) || held.Applied < rec.Index {
+	if held, err := describeStopped(n.options()); err != nil || !Lost(held.Damaged) || held.Applied < rec.Index {
 		t.Fatalf("without a log: %+v, %v", held, err)
 	}
+}
+
+func describeStopped(o Options) (replica StoppedReplica, err error) {
+	err = Inspect(o, func(r StoppedReplica) error {
+		replica = r
+		return nil
+	})
+	return replica, err
 }

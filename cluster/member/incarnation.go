@@ -25,6 +25,10 @@ type Refounded struct {
 	Step int `json:"step"`
 	// OpensLogins records the caller's choice, which a resumed run must repeat.
 	OpensLogins bool `json:"opens_logins,omitempty"`
+	// Survivors are the other nodes whose data a recovery merges. Sources names the one that a group
+	// continues from, unless that is this node.
+	Survivors []Node                             `json:"survivors,omitempty"`
+	Sources   map[cluster.GroupID]cluster.NodeID `json:"sources,omitempty"`
 
 	ID   Identity `json:"id"`
 	Key  []byte   `json:"key"`

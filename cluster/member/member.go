@@ -42,7 +42,7 @@ var (
 	ErrNameTaken = errors.New("a node with that name or id exists")
 	ErrNoToken   = errors.New("no such join token: it was already used or has expired. Create another on a running node: altmail cluster invite")
 	ErrNoNode    = errors.New("no such node")
-	ErrRemoved   = errors.New("this node was removed from its cluster (it left or was evicted): empty its data directory and run altmail cluster join")
+	ErrRemoved   = errors.New("this node was removed from its cluster (it left or was evicted): if altmail cluster status on a member shows no missing mail, empty its data directory and run altmail cluster join")
 )
 
 // Store is the replicated list of nodes and what joining needs. Reads are

@@ -2,19 +2,15 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -27,9 +23,11 @@ type clusterRecoverCmd struct {
 	configFlag
 	jsonFlag
 	DryRun     bool     `help:"Only show what this node holds. Save the --json output for --compare on another survivor." excludes:"open,accept-risk" short:"n"`
-	Compare    []string `help:"Files with the output of --dry-run --json from the other survivors." placeholder:"FILE" type:"path"`
+	Compare    []string `help:"Files with the output of --dry-run --json from the other survivors. The newest changes in them are merged." placeholder:"FILE" type:"path"`
+	ExportFor  string   `help:"Only write to standard output what this node holds and another survivor lacks. FILE has the output of --dry-run --json from that survivor." placeholder:"FILE" type:"path" excludes:"dry-run,json,compare,merge,open,accept-risk"`
+	Merge      []string `help:"Files with the output of --export-for from the other survivors." placeholder:"FILE" type:"path"`
 	Open       bool     `help:"Let users log in at once, without altmail cluster open."`
-	AcceptRisk []string `help:"Accept a risk without being asked: lose-mail (changes that never reached this node), older-copy (another survivor holds more)." placeholder:"RISK" enum:"lose-mail,older-copy"`
+	AcceptRisk []string `help:"Accept a risk without being asked: lose-mail (changes that never reached this node), older-copy (another survivor has newer entries), lose-copies (another survivor has missing bodies)." placeholder:"RISK" enum:"lose-mail,older-copy,lose-copies"`
 }
 
 // Help is shown below the flags.
@@ -40,28 +38,18 @@ func (c *clusterRecoverCmd) Help() string {
 		"and must join again with empty disks."
 }
 
-// survivorReport describes the replicas of a surviving node.
-type survivorReport struct {
-	Cluster string                `json:"cluster"`
-	Node    cluster.NodeID        `json:"node"`
-	Name    string                `json:"name"`
-	Groups  []offline.GroupReport `json:"groups"`
-	Others  []otherNode           `json:"others"`
-}
-
-type otherNode struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
-}
-
 const (
-	riskLoseMail  = "lose-mail"
-	riskOlderCopy = "older-copy"
+	riskLoseMail   = "lose-mail"
+	riskOlderCopy  = "older-copy"
+	riskLoseCopies = "lose-copies"
 )
 
 func (c *clusterRecoverCmd) checkUsage() error {
 	if c.DryRun && c.JSON && len(c.Compare) > 0 {
 		return exit.Errorf(exit.Usage, "--dry-run --json describes only this node; omit --compare or --json")
+	}
+	if c.DryRun && c.JSON && len(c.Merge) > 0 {
+		return exit.Errorf(exit.Usage, "--dry-run --json describes only this node; omit --merge or --json")
 	}
 	return nil
 }
@@ -81,8 +69,10 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		Ring:         d.Ring,
 		Was:          d.Local.Identity(),
 		LoginsClosed: loginsClosedReason(c.Open, "recover"),
+		LoseCopies:   slices.Contains(c.AcceptRisk, riskLoseCopies),
 	}
-	if r.Was.Removed {
+	// A node that was removed may still have the last copy of a body.
+	if r.Was.Removed && !c.DryRun && c.ExportFor == "" {
 		return exit.Errorf(exit.NotAllowed,
 			"this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
@@ -90,7 +80,15 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if r.Plan != nil {
+	// A run that was interrupted after storing the new identity needs no files.
+	if r.Plan == nil || r.Plan.Cluster != r.Was.Cluster {
+		r.Others, err = c.readSurvivors(r)
+		if err != nil {
+			return err
+		}
+	}
+	// An unfinished recover may wait for an export, which needs this node's report.
+	if isReport := c.DryRun && c.JSON; r.Plan != nil && !isReport {
 		if err := c.checkResumption(r.Plan); err != nil {
 			return err
 		}
@@ -98,14 +96,23 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		return c.carryOut(e, r)
 	}
 
-	mine, err := describeSurvivor(r)
+	if c.ExportFor == "" {
+		return c.compareAndRecover(e, r)
+	}
+	recipient, err := readReport(r, c.ExportFor)
 	if err != nil {
 		return err
 	}
-	all, err := c.readSurvivors(mine)
+	return r.Export(e.stdout, recipient)
+}
+
+// compareAndRecover compares the survivors. Unless this is a dry run, it then recovers from this node.
+func (c *clusterRecoverCmd) compareAndRecover(e *env, r *offline.Recovery) error {
+	mine, self, err := describeSurvivor(r)
 	if err != nil {
 		return err
 	}
+	all := append([]*offline.Survivor{self}, r.Others...)
 	if c.JSON && c.DryRun {
 		return writeJSON(e.stdout, mine)
 	}
@@ -116,50 +123,14 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		return nil
 	}
 
-	if err := c.confirmRecovery(e, r.Was, mine, all); err != nil {
+	forecast := offline.ForecastRecovery(self, all)
+	if err := c.confirmRecovery(e, r, mine, forecast); err != nil {
 		return err
 	}
-	if err := c.savePlan(r); err != nil {
+	if err := r.Begin(forecast, server.FeatureLevel); err != nil {
 		return err
 	}
 	return c.carryOut(e, r)
-}
-
-// describeSurvivor returns the report about this node.
-func describeSurvivor(r *offline.Recovery) (survivorReport, error) {
-	held, err := r.Look()
-	if err != nil {
-		return survivorReport{}, err
-	}
-	mine := survivorReport{
-		Cluster: r.Was.Cluster,
-		Node:    r.Was.Node,
-		Name:    r.Was.Name,
-		Groups:  held,
-		Others:  []otherNode{},
-	}
-	for _, n := range r.Was.Peers {
-		if n.ID != r.Was.Node {
-			mine.Others = append(mine.Others, otherNode{n.Name, n.Address})
-		}
-	}
-	slices.SortFunc(mine.Others, func(a, b otherNode) int { return cmp.Compare(a.Name, b.Name) })
-	return mine, nil
-}
-
-// savePlan chooses the identity of the recovered cluster, and stores it in r and in the keyring.
-func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
-	former := r.Was.Cluster
-	if pki.Later(r.Was.Superseded, former) {
-		former = r.Was.Superseded
-	}
-	r.Plan, err = member.Refound(r.Ring, former, r.Config.Name, r.Config.Cluster.AdvertiseAddr(), r.Was.Groups,
-		server.FeatureLevel)
-	if err != nil {
-		return err
-	}
-	r.Plan.OpensLogins = c.Open
-	return r.Plan.SavePlan(r.Ring)
 }
 
 // checkResumption returns an error unless the flags fit the unfinished plan. The interrupted run
@@ -167,6 +138,8 @@ func (c *clusterRecoverCmd) savePlan(r *offline.Recovery) (err error) {
 // command must do all that was asked, or fail (H26).
 func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
 	switch {
+	case c.ExportFor != "":
+		return exit.Errorf(exit.NotAllowed, "a recover is unfinished here, so this node cannot export")
 	case c.DryRun:
 		return exit.Errorf(exit.NotAllowed,
 			"a recover is unfinished here: run the same command without --dry-run to finish it")
@@ -179,144 +152,47 @@ func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
 	return nil
 }
 
-// readSurvivors reads the reports of the other survivors. This node's comes first in the
-// result.
-func (c *clusterRecoverCmd) readSurvivors(mine survivorReport) ([]survivorReport, error) {
-	all := []survivorReport{mine}
-	for _, path := range c.Compare {
-		b, err := os.ReadFile(path)
-		if err != nil {
-			return nil, exit.With(exit.Usage, err)
-		}
-		var h survivorReport
-		if err := json.Unmarshal(b, &h); err != nil || h.Node.IsZero() {
-			return nil, exit.Errorf(exit.Data, "%s is not what altmail cluster recover --dry-run --json prints", path)
-		}
-		switch {
-		case h.Cluster != mine.Cluster:
-			return nil, exit.Errorf(exit.Data, "%s is from cluster %s, but this node belongs to %s",
-				path, h.Cluster, mine.Cluster)
-		case slices.ContainsFunc(all, func(o survivorReport) bool { return o.Node == h.Node }):
-			return nil, exit.Errorf(exit.Data, "%s describes %s, which is already in the comparison", path, h.Name)
-		}
-		all = append(all, h)
-	}
-	return all, nil
-}
-
-// compareReplicas compares two replicas as an election does, by term and then index of the
-// newest entry. Missing bodies break a tie.
-func compareReplicas(a, b offline.GroupReport) int {
-	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(b.Missing, a.Missing))
-}
-
-// chooseSurvivor returns the index of the survivor to recover from. A survivor wins each group of
-// which no other has a newer replica. The first survivor with the most wins is chosen.
-func chooseSurvivor(all []survivorReport) (at int, wins []int) {
-	wins = make([]int, len(all))
-	for _, mine := range all[0].Groups {
-		newest := findNewestReplica(all, mine)
-		for i, survivor := range all {
-			if replica, ok := survivor.findReplica(mine.Group); ok && compareReplicas(replica, newest) == 0 {
-				wins[i]++
-			}
-		}
-	}
-	return slices.Index(wins, slices.Max(wins)), wins
-}
-
-// findNewestReplica returns the newest replica of the group that mine belongs to.
-func findNewestReplica(all []survivorReport, mine offline.GroupReport) offline.GroupReport {
-	newest := mine
-	for _, survivor := range all {
-		if replica, ok := survivor.findReplica(mine.Group); ok && compareReplicas(replica, newest) > 0 {
-			newest = replica
-		}
-	}
-	return newest
-}
-
-// findReplica returns the survivor's replica of a group, if it has one.
-func (s survivorReport) findReplica(group uint32) (offline.GroupReport, bool) {
-	for _, replica := range s.Groups {
-		if replica.Group == group {
-			return replica, true
-		}
-	}
-	return offline.GroupReport{}, false
-}
-
-func printSurvivors(w io.Writer, all []survivorReport) error {
-	when := func(t time.Time) string {
-		if t.Year() < 1971 {
-			return "-"
-		}
-		return t.Format("2006-01-02 15:04:05")
-	}
-	var rows [][]string
-	for _, n := range all {
-		for _, g := range n.Groups {
-			what := "mail"
-			if g.Group == 0 {
-				what = "directory"
-			}
-			complete := "yes"
-			if g.Missing > 0 {
-				complete = fmt.Sprintf("lacks %d bodies", g.Missing)
-			}
-			if g.Damaged != "" {
-				complete = "LOG DAMAGED"
-			}
-			rows = append(rows, []string{
-				n.Name, fmt.Sprint(g.Group), what, fmt.Sprint(g.Applied), fmt.Sprint(g.Index), fmt.Sprint(g.Term),
-				when(g.Heard), when(g.Changed), complete,
-			})
-		}
-	}
-	head := []string{
-		"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM",
-		"LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "COMPLETE",
-	}
-	err := printTable(w, head, rows)
-	if err != nil {
-		return err
-	}
-	if len(all) > 1 {
-		at, wins := chooseSurvivor(all)
-		fmt.Fprintf(w, "\nRecover from %s: it holds the most of %d of %d groups.\n",
-			all[at].Name, wins[at], len(all[0].Groups))
-	}
-	return nil
-}
-
 // confirmRecovery runs the checks and confirmations required before any data is changed.
-func (c *clusterRecoverCmd) confirmRecovery(e *env, was member.Identity, mine survivorReport, all []survivorReport) error {
-	for _, g := range mine.Groups {
-		if g.Index == 0 {
-			return exit.Errorf(exit.NotAllowed,
-				"this node holds nothing of group %d: recover from another survivor, or from a backup", g.Group)
-		}
+func (c *clusterRecoverCmd) confirmRecovery(e *env, r *offline.Recovery, mine survivorReport, f offline.Forecast) error {
+	if len(f.Empty) > 0 {
+		return exit.Errorf(exit.NotAllowed,
+			"this node holds no state of group %d: recover from another survivor, or from a backup", f.Empty[0])
 	}
-	if err := checkNoOtherMember(e.ctx, was); err != nil {
+	if err := checkNoOtherMember(e.ctx, r.Was); err != nil {
 		return err
 	}
-	at, wins := chooseSurvivor(all)
-	if wins[at] > wins[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
-		return exit.Errorf(exit.NotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)",
-			all[at].Name, riskOlderCopy)
+	if err := c.checkRemainders(mine.Name, f.Remainders); err != nil {
+		return err
 	}
-	printPossibleLoss(e, mine)
-	printExcludedNodes(e, mine, all)
+	printPossibleLoss(e, f)
+	printExcludedNodes(e, mine, r.Others)
 	if slices.Contains(c.AcceptRisk, riskLoseMail) {
 		return nil
 	}
 	return askForNodeNames(e, mine)
 }
 
+// checkRemainders returns an error unless the operator has given up what only other survivors hold.
+func (c *clusterRecoverCmd) checkRemainders(self string, remainders []offline.Remainder) error {
+	var risks []string
+	if slices.ContainsFunc(remainders, func(r offline.Remainder) bool { return len(r.Groups) > 0 }) {
+		risks = append(risks, riskOlderCopy)
+	}
+	if slices.ContainsFunc(remainders, func(r offline.Remainder) bool { return r.Bodies > 0 }) {
+		risks = append(risks, riskLoseCopies)
+	}
+	risks = slices.DeleteFunc(risks, func(risk string) bool { return slices.Contains(c.AcceptRisk, risk) })
+	if len(risks) == 0 {
+		return nil
+	}
+	return exit.Errorf(exit.NotAllowed, "another survivor holds more:\n%s\nTo give that up instead: --accept-risk=%s",
+		explainExports(self, remainders), strings.Join(risks, ","))
+}
+
 // printPossibleLoss prints which changes a recovery from this node may lose.
-func printPossibleLoss(e *env, mine survivorReport) {
-	oldest := mine.Groups[0].Heard
-	for _, g := range mine.Groups {
+func printPossibleLoss(e *env, f offline.Forecast) {
+	oldest := f.Replicas[0].Heard
+	for _, g := range f.Replicas {
 		if g.Heard.Before(oldest) {
 			oldest = g.Heard
 		}
@@ -324,7 +200,7 @@ func printPossibleLoss(e *env, mine survivorReport) {
 	fmt.Fprintf(e.stderr,
 		"\nWhat may be lost: every change that was answered after %s UTC and did not come to this node",
 		oldest.Format("2006-01-02 15:04:05"))
-	for _, g := range mine.Groups {
+	for _, g := range f.Replicas {
 		if g.Missing > 0 {
 			fmt.Fprintf(e.stderr, "; %d bodies of group %d", g.Missing, g.Group)
 		}
@@ -333,17 +209,21 @@ func printPossibleLoss(e *env, mine survivorReport) {
 		}
 	}
 	fmt.Fprintln(e.stderr, ".")
+	if len(f.Remainders) > 0 {
+		fmt.Fprintf(e.stderr, "You give this up, and wiping these nodes destroys its last copy:\n%s",
+			describeRemainders(f.Remainders))
+	}
 }
 
 // printExcludedNodes lists the other nodes, and marks those that are missing from the comparison.
-func printExcludedNodes(e *env, mine survivorReport, all []survivorReport) {
+func printExcludedNodes(e *env, mine survivorReport, others []*offline.Survivor) {
 	if len(mine.Others) == 0 {
 		return
 	}
 	fmt.Fprintln(e.stderr, "These nodes will be excluded permanently:")
 	for _, o := range mine.Others {
 		compared := ""
-		if !slices.ContainsFunc(all[1:], func(h survivorReport) bool { return h.Name == o.Name }) {
+		if !slices.ContainsFunc(others, func(h *offline.Survivor) bool { return h.Name == o.Name }) {
 			compared = "   not compared: if its disk survives, run `altmail cluster recover --dry-run --json` there first"
 		}
 		fmt.Fprintf(e.stderr, "  %s (%s)%s\n", o.Name, o.Address, compared)
@@ -413,7 +293,7 @@ func checkNoOtherMember(ctx context.Context, was member.Identity) error {
 				"start this node and nothing is lost; if not, stop it and compare what both hold", n.Name, n.Address)
 		case id != "":
 			return exit.Errorf(exit.NotAllowed, "%s (%s) now belongs to cluster %s, "+
-				"which replaced this node's cluster: wipe this data directory and join that one", n.Name, n.Address, id)
+				"which replaced this node's cluster: %s", n.Name, n.Address, id, server.SupersededAdvice)
 		}
 	}
 	return nil
@@ -422,6 +302,9 @@ func checkNoOtherMember(ctx context.Context, was member.Identity) error {
 // carryOut runs the saved plan and prints the result.
 func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	sum, err := r.Run()
+	if stopped, ok := errors.AsType[*offline.RemainderError](err); ok {
+		return c.checkRemainders(r.Was.Name, stopped.Remainders)
+	}
 	if err != nil {
 		return fmt.Errorf("%w\nthe same command goes on from here", err)
 	}
@@ -433,6 +316,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	fmt.Fprintln(c.textOutput(e))
 	fmt.Fprintf(e.stderr, "Now start it: %s\n"+
 		"Then bring in other nodes, on empty data directories: altmail cluster invite, altmail cluster join.\n"+
+		"A former node that was not compared may have the last copy of some mail, so keep its data.\n"+
 		"Backups need a new grant.\n", c.startCommand())
 	reportNextSteps(e, c.Open, r.Rights)
 	if r.NeedsClaim {

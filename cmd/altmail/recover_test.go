@@ -11,12 +11,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
@@ -240,34 +238,6 @@ func (o *outside) recoverCrashes(n *demo.Node) {
 		sum, err := checkOffline(&env{ctx: o.t.Context()}, cfg, i == len(steps)-1)
 		if err != nil || len(sum.Problems) > 0 || sum.Messages != 40 {
 			o.t.Errorf("cut off after %q: %v, %v", cut, sum, err)
-		}
-	}
-}
-
-func TestBestSurvivor(t *testing.T) {
-	at := time.Now()
-	node := func(name string, groups ...offline.GroupReport) survivorReport {
-		for i := range groups {
-			groups[i].Group, groups[i].Heard = uint32(i), at
-		}
-		return survivorReport{Name: name, Groups: groups}
-	}
-	for _, c := range []struct {
-		all   []survivorReport
-		want  string
-		first []int
-	}{
-		{[]survivorReport{node("a", offline.GroupReport{Index: 5, Term: 1})}, "a", []int{1}},
-		{[]survivorReport{node("a", offline.GroupReport{Index: 9, Term: 1}), node("b", offline.GroupReport{Index: 5, Term: 2})}, "b", []int{0, 1}},
-		{[]survivorReport{node("a", offline.GroupReport{Index: 5, Term: 2}), node("b", offline.GroupReport{Index: 5, Term: 2})}, "a", []int{1, 1}},
-		{[]survivorReport{node("a", offline.GroupReport{Index: 5, Term: 2, Missing: 1}), node("b", offline.GroupReport{Index: 5, Term: 2})}, "b", []int{0, 1}},
-		{[]survivorReport{
-			node("a", offline.GroupReport{Index: 5, Term: 2}, offline.GroupReport{Index: 9, Term: 2}, offline.GroupReport{Index: 1, Term: 1}),
-			node("b", offline.GroupReport{Index: 7, Term: 2}, offline.GroupReport{Index: 8, Term: 2}, offline.GroupReport{Index: 2, Term: 1}),
-		}, "b", []int{1, 2}},
-	} {
-		if i, first := chooseSurvivor(c.all); c.all[i].Name != c.want || !slices.Equal(first, c.first) {
-			t.Errorf("%+v: %s, %v", c.all, c.all[i].Name, first)
 		}
 	}
 }

@@ -120,7 +120,7 @@ func (n *Node) stopSuperseded(by string) {
 	if err := n.local.Update(func(i *member.Identity) { i.Superseded = by }); err != nil {
 		n.log.Error("could not record that another cluster has taken over", "err", err)
 	}
-	n.log.Error("another incarnation of this cluster has taken over: this node stops; wipe it and join again", "cluster", by)
+	n.log.Error("another incarnation of this cluster has taken over: this node stops", "cluster", by, "advice", SupersededAdvice)
 	os.Exit(exit.NotAllowed)
 }
 

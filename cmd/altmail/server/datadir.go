@@ -70,6 +70,10 @@ func CheckStart(cfg *config.Config, key keyring.Source) error {
 	return errors.Join(d.mayServe(), d.Close())
 }
 
+// SupersededAdvice says what to do with a node whose cluster was recovered without it.
+const SupersededAdvice = "this node may have the last copy of some mail; " +
+	`before you wipe it and join again, see "A survivor turns up later" in docs/failures.md`
+
 // mayServe returns an error if the node must not run on this data.
 func (d *Data) mayServe() error {
 	id := d.Local.Identity()
@@ -77,7 +81,7 @@ func (d *Data) mayServe() error {
 	case id.Removed:
 		return exit.With(exit.NotAllowed, member.ErrRemoved)
 	case id.Superseded != "":
-		return exit.Errorf(exit.NotAllowed, "cluster %s has taken over from this node's: wipe its data directory and join again", id.Superseded)
+		return exit.Errorf(exit.NotAllowed, "cluster %s has taken over from this node's: %s", id.Superseded, SupersededAdvice)
 	}
 	plan, err := member.LoadPlan(d.Ring)
 	if err != nil {

@@ -71,7 +71,7 @@ func ReplaceBucket(
 		return nil
 	case next == nil:
 		for _, m := range mails {
-			if err := recallBodies(m, now); err != nil {
+			if err := RecallBodies(m, now, func(b state.Body) bool { return b.Suffix != 0 }); err != nil {
 				return err
 			}
 		}
@@ -88,8 +88,8 @@ func ReplaceBucket(
 	return writeBucket(ring, d, &s, now)
 }
 
-// recallBodies makes the rows of all offloaded bodies local.
-func recallBodies(m *state.Mail, now time.Time) error {
+// RecallBodies calls choose for each body of a stopped group, and makes the rows of the chosen ones local.
+func RecallBodies(m *state.Mail, now time.Time, choose func(state.Body) bool) error {
 	const commandsPerSync = 64
 	var cmds []*pb.Command
 	var c *pb.Recall
@@ -97,7 +97,7 @@ func recallBodies(m *state.Mail, now time.Time) error {
 		if err != nil {
 			return err
 		}
-		if b.Suffix == 0 {
+		if !choose(b) {
 			continue
 		}
 		if c == nil || len(c.Bodies) == command.MaxOffload {

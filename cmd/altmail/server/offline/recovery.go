@@ -22,14 +22,17 @@ import (
 )
 
 // Recovery turns a node of a cluster that lost its majority into the first node of a
-// new incarnation, using the data on its disk. The plan in the keyring holds the new
-// identity and the progress. Every step is idempotent.
+// new incarnation, using the data on its disk and the bundles of other survivors. The plan in the
+// keyring holds the new identity and the progress. Every step is idempotent.
 type Recovery struct {
 	Config       *config.Config
 	Ring         *keyring.Ring
 	Was          member.Identity
 	Plan         *member.Refounded
 	LoginsClosed string // why logins are closed afterwards
+	Others       []*Survivor
+	// LoseCopies allows recording bodies as lost although one of Others holds them.
+	LoseCopies bool
 	// AfterStep, if set, is called when a step is done and noted; for tests.
 	AfterStep func(step string) error
 
@@ -53,42 +56,12 @@ func (r *Recovery) options(o *stores, g cluster.GroupID) group.Options {
 	return o.describeGroup(r.Config, r.Ring, r.Was, g)
 }
 
-// Look reads what the node holds of each group, and which bodies are missing.
-func (r *Recovery) Look() (groups []GroupReport, err error) {
-	o, err := openStores(r.Config, r.Ring, r.Was.Groups)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, o.close()) }()
-	for _, g := range slices.Sorted(maps.Keys(o.machines)) {
-		h, err := group.Look(r.options(o, g))
-		if err != nil {
-			return nil, err
-		}
-		lost, err := o.missingBodies(g)
-		if err != nil {
-			return nil, err
-		}
-		one := GroupReport{
-			Group:   uint32(g),
-			Applied: h.Applied,
-			Index:   h.Index,
-			Term:    h.Term,
-			Missing: len(lost),
-			Heard:   h.Heard.UTC(),
-			Changed: h.Changed.UTC(),
-		}
-		if h.Damaged != nil {
-			one.Damaged = h.Damaged.Error()
-		}
-		groups = append(groups, one)
-	}
-	return groups, nil
-}
-
 // Run executes the remaining steps of the plan.
 func (r *Recovery) Run() (restore.Adopted, error) {
-	o, err := openStores(r.Config, r.Ring, r.Was.Groups)
+	if err := r.checkOthers(); err != nil {
+		return restore.Adopted{}, err
+	}
+	o, err := openStores(r.Config, r.Ring, r.Plan.ID.Groups)
 	if err != nil {
 		return restore.Adopted{}, err
 	}
@@ -114,6 +87,9 @@ func (r *Recovery) convertStores(o *stores) (sum restore.Adopted, err error) {
 		return sum, err
 	}
 	if r.Plan.Step < stepAdopted {
+		if err := r.mergeBodies(o); err != nil {
+			return sum, err
+		}
 		sum, err = r.adoptStates(o)
 		if err != nil {
 			return sum, err
@@ -172,10 +148,18 @@ func (r *Recovery) recordStep(step int, name string) error {
 	return r.finishStep(name)
 }
 
-// applyRemaining executes the unapplied log entries. It abandons a damaged log; the operator
-// was warned of that.
+// applyRemaining executes the unapplied entries of each group's newest log. It abandons a damaged
+// log; the operator was warned of that.
 func (r *Recovery) applyRemaining(o *stores) error {
+	for _, s := range r.Others {
+		if err := r.mergeStates(o, s); err != nil {
+			return fmt.Errorf("merge the entries of %s: %w", s.Name, err)
+		}
+	}
 	for _, g := range slices.Sorted(maps.Keys(o.machines)) {
+		if _, isMerged := r.Plan.Sources[g]; isMerged {
+			continue
+		}
 		self := []group.Member{{Node: r.Was.Node, Incarnation: r.Was.Incarnations[g], Voter: true}}
 		if _, err := group.Recover(r.options(o, g), self); err != nil && !group.Lost(err) {
 			return err
@@ -243,4 +227,6 @@ type GroupReport struct {
 	Changed time.Time `json:"newest_change"` // year 1 if the log holds none
 	Missing int       `json:"missing_bodies"`
 	Damaged string    `json:"damaged,omitempty"`
+	// StateLost means that the log is useful only with the state of another survivor.
+	StateLost bool `json:"state_lost,omitempty"`
 }

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cmd/altmail/demo"
+	"altmail.se/altmail/cmd/altmail/exit"
+)
+
+// TestRecoverMergesSurvivors recovers from two survivors. One has the newest entries and no bodies, and
+// the other has missed a new account. No mail is lost, whichever of them is recovered.
+func TestRecoverMergesSurvivors(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.must(d.Start(3))
+	account := d.Info.Account
+	lost, stale, hollow := d.Info.Nodes[0], d.Info.Nodes[1], d.Info.Nodes[2]
+	for _, size := range []int{300, 5000, 16 << 20} { // the last does not fit into a report
+		o.deliver(stale, account.Address, size)
+	}
+	want, _ := o.mail(hollow, account)
+	o.kill(d, stale)
+	waittest.Until(t, patience, "the two nodes add no account", func() bool {
+		said, code := o.typed("", "account", "add", "late@altmail.example", "--invite", "--config", hollow.Config)
+		return code == exit.Done || strings.Contains(said, "already")
+	})
+	o.kill(d, lost)
+	d.Stop()
+
+	runRecover := func(n *demo.Node, wantCode int, wantText string, flags ...string) {
+		t.Helper()
+		said, code := o.typed("", append([]string{"cluster", "recover", "--config", n.Config}, flags...)...)
+		if code != wantCode || !strings.Contains(said, wantText) {
+			t.Fatalf("%s %q: exit code %d, want %d and %q:\n%s", n.Name, flags, code, wantCode, wantText, said)
+		}
+	}
+	saveOutput := func(n *demo.Node, flags ...string) string {
+		path := filepath.Join(t.TempDir(), "file")
+		out := o.ok(append([]string{"cluster", "recover", "--config", n.Config}, flags...)...)
+		o.must(os.WriteFile(path, []byte(out), 0o600))
+		return path
+	}
+	cfg, err := loadConfig(hollow.Config)
+	o.must(err)
+	o.must(os.RemoveAll(cfg.BodyDir()))
+	ofStale, ofHollow := saveOutput(stale, "--dry-run", "--json"), saveOutput(hollow, "--dry-run", "--json")
+	runRecover(hollow, exit.Done, "Recover from "+stale.Name, "--dry-run", "--compare", ofStale)
+	runRecover(hollow, exit.NotAllowed, "1 missing body", "--compare", ofStale, "--accept-risk=lose-mail,older-copy")
+	export := saveOutput(stale, "--export-for", ofHollow)
+
+	untouched := o.copy(hollow)
+	runRecover(hollow, exit.Partly, "destroys its last copy", "--compare", ofStale, "--accept-risk=lose-mail,lose-copies")
+	o.must(os.RemoveAll(hollow.DataDir))
+	o.must(os.Rename(untouched, hollow.DataDir))
+	o.must(os.RemoveAll(filepath.Join(hollow.DataDir, "origin")))
+
+	for n, file := range map[*demo.Node]string{stale: "--compare=" + ofHollow, hollow: "--merge=" + export} {
+		runRecover(n, exit.Done, "2 accounts, 3 messages", file, "--accept-risk=lose-mail", "--open")
+		recovered := o.demo("a")
+		recovered.Info.Nodes = []*demo.Node{n}
+		o.must(recovered.Serve(n))
+		o.must(recovered.WaitHealthy(1, patience))
+		if got, _ := o.mail(n, account); !maps.Equal(got, want) {
+			t.Errorf("%s has %d messages instead of %d, or others", n.Name, len(got), len(want))
+		}
+		o.deliver(n, "late@altmail.example", 300)
+		o.ok("check", "--bodies", "--config", n.Config)
+		recovered.Stop()
+	}
+}
