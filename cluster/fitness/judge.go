@@ -217,6 +217,40 @@ func (c *comparison) judgeReach(id cluster.NodeID, healthy []cluster.NodeID) str
 	return worst.describe("one other node")
 }
 
+// judgeCut returns what was measured if a node hardly reaches one of the served nodes at all, while one of
+// the leaders reaches all of them. Otherwise it returns "". It compares only links, so it holds at any load.
+func (c *comparison) judgeCut(id cluster.NodeID, leaders, served []cluster.NodeID) string {
+	if len(served) < 3 {
+		return ""
+	}
+	best := failed.toDuration()
+	for _, leader := range leaders {
+		best = min(best, c.estimateWorstLink(leader, served))
+	}
+	if best > longWindow.margin && c.rounds < keptRounds {
+		return "" // loaded links differ by chance for some seconds
+	}
+	routes := c.listRoutes(id, served)
+	worst := routes[len(routes)-1]
+	if !worst.isLateNow || worst.delay <= c.factor*best+shortWindow.margin+worst.distance {
+		return ""
+	}
+	return worst.describe("one other node")
+}
+
+// estimateWorstLink returns the high estimate of a node's slowest link to some nodes. It is a failure if
+// any recent call has failed, because links return one by one after an outage.
+func (c *comparison) estimateWorstLink(from cluster.NodeID, nodes []cluster.NodeID) (worst time.Duration) {
+	for _, to := range removeNode(nodes, from) {
+		delays := c.findLink(from, to).Delays
+		if slices.Contains(delays, failed) {
+			return failed.toDuration()
+		}
+		worst = max(worst, longWindow.estimateHigh(delays))
+	}
+	return worst
+}
+
 func (r route) describe(peers string) string {
 	if r.hasFailures {
 		return fmt.Sprintf("calls between it and %s fail (at least those with full-size packets)", peers)
@@ -262,10 +296,19 @@ func (c *comparison) findSlowNodes(members []cluster.NodeID, before Findings) Fi
 		}
 	}
 	judgeNodes(members, (*comparison).judgeCommit)
-	healthy := slices.DeleteFunc(slices.Clone(c.voters), func(id cluster.NodeID) bool {
-		return slow[id] != "" || isNewcomer(id, c.reports)
+	listHealthy := func(nodes []cluster.NodeID) []cluster.NodeID {
+		return slices.DeleteFunc(slices.Clone(nodes), func(id cluster.NodeID) bool {
+			return slow[id] != "" || isNewcomer(id, c.reports)
+		})
+	}
+	voters := listHealthy(c.voters)
+	served := listHealthy(members)
+	judgeNodes(voters, func(c *comparison, id cluster.NodeID) string {
+		return cmp.Or(c.judgeReach(id, voters), c.judgeCut(id, voters, voters))
 	})
-	judgeNodes(healthy, func(c *comparison, id cluster.NodeID) string { return c.judgeReach(id, healthy) })
+	// Non-voters serve clients too. They only choose among the remaining leaders, so that one is always left.
+	leaders := listHealthy(voters)
+	judgeNodes(leaders, func(c *comparison, id cluster.NodeID) string { return c.judgeCut(id, leaders, served) })
 	return slow
 }
 

@@ -106,13 +106,17 @@ func (n *node) MeasureWork(mustSync bool) Work {
 
 // runWorld runs a test with size nodes, of which the last old ones have version 0.1.0.
 func runWorld(t *testing.T, size, old int, test func(*world)) {
+	runWorldWithVoters(t, size, min(size, 5), old, test)
+}
+
+func runWorldWithVoters(t *testing.T, size, voters, old int, test func(*world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, rng: rand.New(rand.NewPCG(1, 2))}
 		for i := range size {
 			w.members.All = append(w.members.All, makeID(i))
 			w.nodes = append(w.nodes, &node{w: w, number: i, stop: func() {}})
 		}
-		w.members.Voters = w.members.All[:min(size, 5)]
+		w.members.Voters = w.members.All[:voters]
 		for i := range size - old {
 			w.restartNode(i)
 		}
