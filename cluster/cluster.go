@@ -241,6 +241,7 @@ const (
 	MethodBodyPush   Method = 20 // body: sealed bytes, answered when durable
 	MethodBodyFetch  Method = 21 // body: a range of a body
 	MethodBodyHave   Method = 22 // body: which of these are durable here
+	MethodBodyPiece  Method = 23 // body: a piece of a large body
 	MethodMember     Method = 30 // member: membership calls
 	MethodThrottle   Method = 40 // auth: sources of failed logins
 	MethodClients    Method = 41 // clients: the clients connected to a node

@@ -28,3 +28,6 @@ var (
 	// ErrNotHere means that the body is not on that node.
 	ErrNotHere = errors.New("body not here")
 )
+
+// ErrNoMethod means that a node has no handler for a method, usually because it has an older version.
+var ErrNoMethod = errors.New("method not served")

@@ -177,7 +177,7 @@ func (f *forwarder) callForward(batch []*forwardedOp) (answers []answer, term, p
 	req = binary.BigEndian.AppendUint16(req, uint16(len(batch)))
 	for _, op := range batch {
 		left := opLimit
-		if d, ok := op.ctx.Deadline(); ok {
+		if d, ok := cluster.FindDeadline(op.ctx); ok {
 			left = min(left, time.Until(d))
 		}
 		req = appendForwarded(req, &op.p, left)

@@ -282,7 +282,7 @@ func (g *Group) beginProposal(ctx context.Context, from cluster.NodeID, p cluste
 	buf := appendEntry(make([]byte, 0, entryFixed+len(p.Bodies)*refSize+len(p.Command)), &e)
 	bodies := append([]cluster.BodyRef(nil), p.Bodies...)
 	limit := opLimit
-	if d, ok := ctx.Deadline(); ok {
+	if d, ok := cluster.FindDeadline(ctx); ok {
 		limit = min(limit, time.Until(d))
 	}
 	if len(bodies) == 0 && g.submitInline(p.Op, o, buf) {

@@ -54,7 +54,7 @@ type FetchOptions struct {
 	// Retries is how often one failing read is tried again on the same
 	// session, with growing pauses. Default: 8.
 	Retries int
-	// ReadTimeout bounds one read. Default: 15 s.
+	// ReadTimeout is how long one read may make no progress. Default: 15 s.
 	ReadTimeout time.Duration
 	// Progress, if set, is called with the number of bytes received so far.
 	Progress func(bytes uint64)
@@ -159,7 +159,7 @@ func decodeResponse(resp []byte) ([]byte, error) {
 func callWithRetry(ctx context.Context, o FetchOptions, req []byte) ([]byte, error) {
 	pause := 20 * time.Millisecond
 	for try := 0; ; try++ {
-		cctx, cancel := context.WithTimeout(ctx, o.ReadTimeout)
+		cctx, cancel := cluster.WithStallTimeout(cluster.WithBulk(ctx), o.ReadTimeout)
 		resp, err := o.Call(cctx, req)
 		cancel()
 		if err == nil {

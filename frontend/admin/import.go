@@ -29,7 +29,7 @@ const (
 	maxBatchMessages = 1000
 	// maxImports is how many batches are in memory at a time; others wait.
 	maxImports = 2
-	// importTimeout bounds one batch once it is here.
+	// importTimeout is how long one batch may make no progress once it is here.
 	importTimeout = 60 * time.Second
 	// maxImportKeywords is the number of keywords kept per message.
 	maxImportKeywords = 100
@@ -206,7 +206,7 @@ func (s *Server) ImportMessages(
 		return nil, err
 	}
 	target, msgs, dropped := batch.target, batch.msgs, batch.droppedKeywords
-	ctx, cancel := context.WithTimeout(ctx, importTimeout)
+	ctx, cancel := cluster.WithStallTimeout(ctx, importTimeout)
 	defer cancel()
 	open := s.c.Provision.Accounts.OpenForImport
 	if target.Restore {

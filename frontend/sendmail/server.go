@@ -156,7 +156,7 @@ func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, u
 
 // submitMessage checks a user's message, charges its recipients to limit, and queues it.
 func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, limit *rate.Limiter, m *submission) error {
-	ctx, cancel := context.WithTimeout(ctx, commitTime)
+	ctx, cancel := cluster.WithStallTimeout(ctx, commitTime)
 	defer cancel()
 	o := m.Options
 	account, g, err := s.findOrigin(ctx, cfg, user)

@@ -12,6 +12,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -62,8 +63,8 @@ const (
 	attempts = 2
 	// pageSize is the number of names that one listing returns.
 	pageSize = 1000
-	// requestTimeout limits a background request, which gets a second more for each slowRate
-	// bytes.
+	// requestTimeout is how long a background request may show no progress. The kernel's buffers and the
+	// store's disk show none, so it gets a second more for each slowRate bytes.
 	requestTimeout = 20 * time.Second
 	slowRate       = 256 << 10
 )
@@ -87,7 +88,7 @@ func OpenFolder(s *Settings) (*Folder, error) {
 func objectKey(g cluster.GroupID, o Object) string { return fmt.Sprintf("%d/%s", g, o) }
 
 func limitRequest(ctx context.Context, size int) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, requestTimeout+time.Duration(size/slowRate)*time.Second)
+	return cluster.WithStallTimeout(ctx, requestTimeout+time.Duration(size/slowRate)*time.Second)
 }
 
 // Upload stores a sealed body. Success proves nothing until Download has returned it (O2).
@@ -130,12 +131,21 @@ func (f *Folder) putKey(ctx context.Context, key string, data []byte) error {
 	ctx, cancel := limitRequest(ctx, len(data))
 	defer cancel()
 	_, err := f.at.Client.PutObject(ctx, f.at.Bucket, f.at.Prefix+key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{
+		Progress:             uploadProgress{ctx},
 		DisableMultipart:     true,
 		SendContentMd5:       true,
 		DisableContentSha256: true,
 		ContentType:          "application/octet-stream",
 	})
 	return explainError("write to", err)
+}
+
+// uploadProgress reports the progress of an upload. minio-go calls its Read with the bytes that it sends.
+type uploadProgress struct{ ctx context.Context }
+
+func (u uploadProgress) Read(sent []byte) (int, error) {
+	cluster.ReportProgress(u.ctx)
+	return len(sent), nil
 }
 
 // Download returns a sealed body of size bytes that matches its id.
@@ -169,8 +179,13 @@ func (f *Folder) readRange(ctx context.Context, key string, p []byte, off int64)
 	if info.Size >= 0 && info.Size != int64(len(p)) {
 		return errors.Join(errWrongObject, r.Close())
 	}
-	_, err = io.ReadFull(r, p)
-	return explainError("read from", errors.Join(err, r.Close()))
+	for block := range slices.Chunk(p, blockSize) {
+		if _, err := io.ReadFull(r, block); err != nil {
+			return explainError("read from", errors.Join(err, r.Close()))
+		}
+		cluster.ReportProgress(ctx)
+	}
+	return explainError("read from", r.Close())
 }
 
 // listNames returns the first names in a subfolder that sort above after, ascending, and

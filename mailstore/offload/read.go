@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// readTimeout limits a request that a client waits for. If it fails, a listing within
+	// readTimeout is how long a client waits for the next block. If it fails, a listing within
 	// downTimeout shows whether the whole store is down.
 	readTimeout = 6 * time.Second
 	downTimeout = 2 * time.Second
@@ -211,7 +211,7 @@ func (m *Manager) sendRead(
 		return errDown
 	}
 	bytesOverRun := max(size-maxRun*blockSize, 0)
-	limited, cancel := context.WithTimeout(ctx, readTimeout+time.Duration(bytesOverRun/slowRate)*time.Second)
+	limited, cancel := cluster.WithStallTimeout(ctx, readTimeout+time.Duration(bytesOverRun/slowRate)*time.Second)
 	defer cancel()
 	if err := m.cache.downloading.Acquire(limited, int64(size)); err != nil {
 		return fmt.Errorf("%w: too many reads wait for it: %w", mailstore.ErrBucket, err)

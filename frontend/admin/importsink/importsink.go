@@ -152,7 +152,12 @@ func markRejected(err error, codes ...connect.Code) error {
 
 // Append implements Sink.
 func (s *Account) Append(ctx context.Context, mailbox string, kept bool, msgs []*migrate.Message) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	// The node ends a batch that makes no progress. This limit is only for a node that hangs.
+	size := 0
+	for _, m := range msgs {
+		size += len(m.Raw)
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+size/(8<<20)))
 	defer cancel()
 	st, err := s.Admin.ImportMessages(ctx)
 	if err != nil {
