@@ -28,7 +28,8 @@ const stuckWrite = time.Second
 // Call sends req, given in parts, to a node and waits for its answer, within
 // ctx, whose deadline is sent along. The parts must not change until it
 // returns. The error is ErrNotSent, ErrUnknown, cluster.ErrTooLarge (nothing was
-// sent), or a RemoteError.
+// sent), or a RemoteError. While the call or those before it move bytes, it reports
+// progress to ctx.
 func (t *Transport) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, req ...[]byte) ([]byte, error) {
 	if to == t.cfg.Self {
 		return t.callSelf(ctx, m, req)
@@ -90,7 +91,8 @@ type clientConn struct {
 	credits *semaphore.Weighted
 	ended   chan struct{} // closed when no call can be made any more
 
-	bytes atomic.Int64 // size of the requests whose callers are waiting
+	bytes    atomic.Int64 // size of the requests whose callers are waiting
+	reported time.Time    // of the last progress; only the reader uses it
 
 	mu      sync.Mutex
 	err     error // why it ended
@@ -109,6 +111,7 @@ type pendingCall struct {
 
 // call is one request in flight.
 type call struct {
+	ctx  context.Context
 	done chan struct{} // gets one value when the answer or the end is here
 	resp []byte
 	err  error
@@ -229,6 +232,7 @@ func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [
 
 	k := callPool.Get().(*call)
 	defer k.recycle()
+	k.ctx = ctx
 	id, isAlone, err := c.registerCall(k, weight)
 	if err != nil {
 		c.credits.Release(weight)
@@ -382,6 +386,7 @@ func (c *clientConn) readFrame() error {
 		}
 		return nil
 	case kindAlive:
+		c.reportProgress(0)
 		return nil
 	case kindResponse, kindError:
 		return c.readResponse(h)
@@ -412,14 +417,10 @@ func (c *clientConn) readResponse(h header) error {
 	}
 
 	var resp []byte
-	var err error
 	if pc.call != nil {
 		resp = make([]byte, h.size)
-		_, err = io.ReadFull(c.r, resp)
-	} else { // its caller has gone
-		_, err = c.r.Discard(int(h.size))
 	}
-	if err != nil {
+	if err := c.readPayload(h, resp); err != nil {
 		return err // ending the connection also notifies the caller
 	}
 	c.mu.Lock()
@@ -436,6 +437,44 @@ func (c *clientConn) readResponse(h header) error {
 	}
 	k.done <- struct{}{}
 	return nil
+}
+
+// readPayload reads the payload of a response into resp, or discards it if resp is nil.
+func (c *clientConn) readPayload(h header, resp []byte) (err error) {
+	movesBodies := laneOf(h.method) != laneControl
+	for at := 0; at < int(h.size); at += readBuffer {
+		if movesBodies && at > 0 {
+			c.reportProgress(0) // any other response may wait behind this one
+		}
+		n := min(readBuffer, int(h.size)-at)
+		if resp == nil {
+			_, err = c.r.Discard(n)
+		} else {
+			_, err = io.ReadFull(c.r, resp[at:at+n])
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if movesBodies {
+		c.reportProgress(h.id)
+	}
+	return nil
+}
+
+// reportProgress reports progress to the calls with an id above after, a few times in each ping interval.
+func (c *clientConn) reportProgress(after uint64) {
+	if time.Since(c.reported) < c.t.cfg.ping/10 {
+		return
+	}
+	c.reported = time.Now()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for id, pc := range c.pending {
+		if id > after && pc.call != nil {
+			cluster.ReportProgress(pc.call.ctx)
+		}
+	}
 }
 
 // maxSilent is the number of ping intervals for which a peer may be silent.

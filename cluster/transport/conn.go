@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/pace"
 )
 
 // corkMax is how much ciphertext is gathered for one write to the network.
@@ -23,7 +24,8 @@ type rawConn struct {
 	corked bool
 	buf    []byte
 
-	in, out atomic.Uint64 // bytes read, and bytes accepted by the kernel
+	in, out atomic.Uint64             // bytes read, and bytes accepted by the kernel
+	flow    atomic.Pointer[pace.Flow] // nil unless it sends bulk
 }
 
 func newRawConn(c net.Conn) *rawConn {
@@ -36,7 +38,11 @@ func (c *rawConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// paceWrites makes the connection give way to the others on the link.
+func (c *rawConn) paceWrites() { c.flow.Store(pace.NewFlow(c.Conn, pace.Out)) }
+
 func (c *rawConn) put(p []byte) (int, error) {
+	c.flow.Load().RecordBytes(len(p))
 	n, err := c.Conn.Write(p)
 	c.out.Add(uint64(n))
 	return n, err

@@ -115,20 +115,21 @@ func maxPayload(m cluster.Method) int {
 	return MaxBulkFrame
 }
 
-// lane is one of the connections to a peer. Separate lanes keep small calls from
-// waiting behind bodies, and new bodies from waiting behind repairs.
+// lane is a kind of connection to a peer. Separate lanes keep small calls from
+// waiting behind bodies, and new bodies from waiting behind repairs. The calls of cluster.WithBulk
+// have a second connection of their lane.
 type lane uint8
 
 const (
 	laneControl lane = 0
-	lanePush    lane = 1 // MethodBodyPush
+	lanePush    lane = 1 // MethodBodyPush, MethodBodyPiece
 	laneFetch   lane = 2 // MethodBodyFetch, MethodFetchState
 	lanes            = 3
 )
 
 func laneOf(m cluster.Method) lane {
 	switch m {
-	case cluster.MethodBodyPush:
+	case cluster.MethodBodyPush, cluster.MethodBodyPiece:
 		return lanePush
 	case cluster.MethodBodyFetch, cluster.MethodFetchState:
 		return laneFetch

@@ -61,6 +61,7 @@ func (t *Transport) serveGuest(g *Guest, tc *tls.Conn, raw *rawConn, ip string) 
 		return
 	}
 	t.accepted.Add(1)
+	raw.paceWrites()
 	g.Serve(t.ctx, &secureConn{Conn: tc, raw: raw}, tc.ConnectionState().PeerCertificates[0].RawSubjectPublicKeyInfo)
 }
 

@@ -14,7 +14,7 @@ import (
 // peer holds the connections to another node and their statistics.
 type peer struct {
 	id    cluster.NodeID
-	lanes [lanes]laneConn
+	lanes [2 * lanes]laneConn // the second half is for bulk
 
 	lastContact atomic.Int64 // Unix nanoseconds, 0 for never
 	rtt         atomic.Int64 // nanoseconds, of the newest ping
@@ -59,9 +59,13 @@ type laneConn struct {
 // share one attempt. After a failure, calls fail at once until the next attempt is
 // due.
 func (t *Transport) laneConn(ctx context.Context, p *peer, ln lane) (*clientConn, error) {
+	l := &p.lanes[ln]
+	if cluster.IsBulk(ctx) {
+		l = &p.lanes[lanes+ln]
+	}
 	resolved := false
 	for {
-		c, attempt, err := t.findConnOrAttempt(p, ln, resolved)
+		c, attempt, err := t.findConnOrAttempt(p, l, ln, resolved)
 		if err != nil {
 			return nil, err
 		}
@@ -89,8 +93,7 @@ func (t *Transport) laneConn(ctx context.Context, p *peer, ln lane) (*clientConn
 // findConnOrAttempt returns a lane's open connection, or else a channel that is closed when the
 // attempt under way has ended. If a new attempt is due, it starts that only with mayDial, and
 // otherwise returns neither.
-func (t *Transport) findConnOrAttempt(p *peer, ln lane, mayDial bool) (*clientConn, <-chan struct{}, error) {
-	l := &p.lanes[ln]
+func (t *Transport) findConnOrAttempt(p *peer, l *laneConn, ln lane, mayDial bool) (*clientConn, <-chan struct{}, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn != nil && !l.conn.isClosed() {
@@ -109,7 +112,7 @@ func (t *Transport) findConnOrAttempt(p *peer, ln lane, mayDial bool) (*clientCo
 
 	done := make(chan struct{})
 	l.dialing = done
-	if !t.spawn(func() { t.connectOnce(p, ln, done) }) {
+	if !t.spawn(func() { t.connectOnce(p, l, ln, done) }) {
 		l.dialing = nil
 		return nil, nil, cluster.ErrStopped
 	}
@@ -117,11 +120,10 @@ func (t *Transport) findConnOrAttempt(p *peer, ln lane, mayDial bool) (*clientCo
 }
 
 // connectOnce makes one attempt to connect.
-func (t *Transport) connectOnce(p *peer, ln lane, done chan struct{}) {
+func (t *Transport) connectOnce(p *peer, l *laneConn, ln lane, done chan struct{}) {
 	ctx, cancel := context.WithTimeout(t.ctx, dialTimeout)
 	c, err := t.newClientConn(ctx, p, ln)
 	cancel()
-	l := &p.lanes[ln]
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dialing = nil
@@ -131,6 +133,9 @@ func (t *Transport) connectOnce(p *peer, ln lane, done chan struct{}) {
 		l.retry = time.Now().Add(l.backoff/2 + rand.N(l.backoff/2))
 	} else {
 		l.backoff = 0
+		if l == &p.lanes[lanes+lanePush] {
+			c.c.raw.paceWrites()
+		}
 	}
 	close(done)
 }

@@ -89,6 +89,9 @@ func (s *serverConn) exchangeHello() error {
 		return err
 	}
 	s.limit = laneLimits[h.lane]
+	if h.lane == laneFetch {
+		s.c.raw.paceWrites()
+	}
 	if err := s.extendDeadline(); err != nil {
 		return err
 	}

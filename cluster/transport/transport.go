@@ -28,7 +28,7 @@ var (
 	// ErrUnknown means that the request may have been executed; no answer came.
 	ErrUnknown = errors.New("no answer, outcome unknown")
 	// ErrNoMethod means that the node has no handler for the method; nothing happened.
-	ErrNoMethod = errors.New("method not served")
+	ErrNoMethod = cluster.ErrNoMethod
 )
 
 // These are the times of the protocol.

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/pace"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -68,6 +69,7 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.trusted.ListNotes(),
 		n.offload.ListNodeWarnings(),
 		boundary.ListWarnings(),
+		pace.ListNotes(),
 		n.listClassifierConditions(),
 		n.jobs.ListConditions(),
 		n.imports.ListConditions(),

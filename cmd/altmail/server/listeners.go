@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/pace"
 	"altmail.se/altmail/cluster/ram"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/imap"
@@ -152,6 +153,7 @@ func closePorts(ports []*session.Port) error {
 
 // servePort serves one port behind admission. If the server fails, the node ends.
 func (n *Node) servePort(service listener, addr string, l net.Listener, proxies []netip.Prefix) {
+	l = pace.WrapListener(l)
 	trusted := service.name == "lmtp"
 	if !trusted {
 		l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})

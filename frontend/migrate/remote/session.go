@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cluster/pace"
 	"altmail.se/altmail/frontend/migrate"
 )
 
@@ -78,7 +79,7 @@ func openSession(ctx context.Context, cfg *Config, start func(*session) error) (
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	s := &session{conn: idleConn{conn}, limits: cmp.Or(cfg.Limits, defaultLimits)}
+	s := &session{conn: idleConn{pace.WrapConn(conn)}, limits: cmp.Or(cfg.Limits, defaultLimits)}
 	s.switchConn(s.conn)
 	if cfg.TLS != None && cfg.TLS != StartTLS {
 		s.switchConn(tls.Client(s.conn, cfg.Certificates))

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"altmail.se/altmail/cluster/pace"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 
@@ -199,7 +200,7 @@ func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
 	ip := func(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }
 	return &conn{
 		tcp:      tcp,
-		stream:   tcp,
+		stream:   pace.WrapConn(tcp),
 		in:       bufio.NewReaderSize(tcp, maxReplyLine),
 		local:    ip(tcp.LocalAddr()),
 		remote:   ip(tcp.RemoteAddr()),
@@ -361,7 +362,7 @@ func (c *conn) upgradeToTLS(cfg *tls.Config, timeout time.Duration) (*tls.Conn, 
 	if err := c.tcp.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}
-	stream := tls.Client(c.tcp, cfg)
+	stream := tls.Client(c.stream, cfg)
 	if err := stream.Handshake(); err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
+	"altmail.se/altmail/cluster/pace"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
 
@@ -32,7 +33,7 @@ func newTransport(secure bool, stall time.Duration) (*http.Transport, error) {
 		if err != nil {
 			return nil, err
 		}
-		return watchedConn{conn, stall}, nil
+		return watchedConn{pace.WrapConn(conn), stall}, nil
 	}
 	return t, nil
 }
