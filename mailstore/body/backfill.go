@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ const (
 	backfillRest   = time.Second
 	backfillMaxGap = time.Minute
 	backfillGroups = 1 // groups filled concurrently; backfill is not urgent
+	backfillCalls  = 2 // one keeps the link busy while the other stores its bodies and pauses
 )
 
 // Live iterates over the bodies that a group's state refers to, in ascending
@@ -412,9 +414,11 @@ func (g *group) fetchDue(ctx context.Context) {
 			shares[i] = append(shares[i], r)
 		}
 		for i, share := range shares {
-			if len(share) > 0 {
-				g.fillShare(ctx, i, index, share)
+			var calls sync.WaitGroup
+			for part := range slices.Chunk(share, max((len(share)+backfillCalls-1)/backfillCalls, 1)) {
+				calls.Go(func() { g.fillShare(ctx, i, index, part) })
 			}
+			calls.Wait()
 		}
 	}
 }
@@ -452,7 +456,8 @@ func (g *group) fillShare(ctx context.Context, turn int, index uint64, refs []cl
 	}
 }
 
-// stillWanted removes bodies that have arrived or died from the queue and from refs.
+// stillWanted removes bodies that have arrived or died from the queue and from refs. Those that are
+// on their way stay in the queue only.
 func (g *group) stillWanted(refs []cluster.BodyRef, index uint64) []cluster.BodyRef {
 	applied := g.s.opts.Live.Applied(g.id)
 	keep := refs[:0]
@@ -460,6 +465,8 @@ func (g *group) stillWanted(refs []cluster.BodyRef, index uint64) []cluster.Body
 		g.mu.Lock()
 		_, here := g.tab.get(keyOf(r.ID))
 		pinned := g.pins[r.ID] > 0 // an entry still to be applied names it
+		_, isPulled := g.pulling[r.ID]
+		isWritten := g.inflight[r.ID] != nil
 		g.mu.Unlock()
 		dead := false
 		if !here && !pinned && applied >= index {
@@ -470,7 +477,9 @@ func (g *group) stillWanted(refs []cluster.BodyRef, index uint64) []cluster.Body
 			g.back.dequeueBody(r.ID)
 			continue
 		}
-		keep = append(keep, r)
+		if !isPulled && !isWritten && !g.isArriving(r.ID) {
+			keep = append(keep, r)
+		}
 	}
 	return keep
 }

@@ -17,7 +17,7 @@ import (
 // callFetch asks a peer for ranges of bodies.
 func (g *group) callFetch(ctx context.Context, peer cluster.NodeID, index uint64, items []fetchItem) ([]fetchState, error) {
 	s := g.s
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := cluster.WithStallTimeout(ctx, callTimeout)
 	defer cancel()
 	resp, err := s.opts.Peers.Call(ctx, peer, cluster.MethodBodyFetch, appendFetch(nil, g.id, index, items))
 	if err != nil {
@@ -29,6 +29,14 @@ func (g *group) callFetch(ctx context.Context, peer cluster.NodeID, index uint64
 	}
 	s.space.recordReport(peer, r)
 	return states, nil
+}
+
+// chooseConnection returns the context for a fetch of size bytes, so that a large one holds up no small one.
+func chooseConnection(ctx context.Context, size int64) context.Context {
+	if size > MaxSmall {
+		return cluster.WithBulk(ctx)
+	}
+	return ctx
 }
 
 // unknownSize is the size assumed for a body of unknown size.
@@ -69,12 +77,12 @@ func (g *group) fetchInto(
 			return append(left, want...), err
 		}
 		began := time.Now()
-		again, missed, err := g.fetchBundle(ctx, peer, index, bundle)
+		again, missed, err := g.fetchBundle(chooseConnection(ctx, total), peer, index, bundle)
 		sem.Release(weight)
 		if isBackfill {
 			wasFull := len(rest) > 0 && len(missed) == 0
 			g.s.net.backBundle.Store(adaptBundle(limit, time.Since(began), wasFull))
-			pauseBackfill(ctx, time.Since(began))
+			pauseBackfill(ctx, (2*backfillCalls-1)*time.Since(began)) // together they work half of the time
 		}
 		left = append(left, missed...)
 		if err != nil {
@@ -89,7 +97,7 @@ func (g *group) fetchInto(
 const minBundle = maxRange / 8
 
 // adaptBundle returns the limit for the backfill's next bundle, so that one takes at most about two
-// seconds. On a narrow link, one of maxRange would show no progress for long, or exceed callTimeout. A quick
+// seconds. On a narrow link, one of maxRange would hold up other large fetches for long. A quick
 // call proves nothing unless its bundle was full and has arrived.
 func adaptBundle(limit int64, took time.Duration, wasFull bool) int64 {
 	switch {
@@ -213,7 +221,7 @@ func (g *group) storeFetched(ctx context.Context, got fetchedBodies) (unstored [
 			continue
 		}
 		g.s.stats.pulled.Add(1)
-		g.s.stats.pulledBytes.Add(uint64(len(got.items[i].data)))
+		g.s.stats.pulledBytes.Add(uint64(min(len(got.items[i].data), maxRange))) // fetchRest has counted the rest
 	}
 	return unstored, lastErr
 }
@@ -236,6 +244,7 @@ func (g *group) fetchRest(
 			return nil, fmt.Errorf("a member stopped in the middle of a body: %w", cluster.ErrNotHere)
 		}
 		data = append(data, f.data...)
+		g.s.stats.pulledBytes.Add(uint64(len(f.data))) // the status shows the progress within a large body
 	}
 	return data, nil
 }
@@ -252,6 +261,12 @@ func (s *Store) Fetch(ctx context.Context, group cluster.GroupID, ref cluster.Bo
 	g, err := s.ensureGroup(group)
 	if err != nil {
 		return nil, err
+	}
+	if err := g.awaitArrival(ctx, ref.ID); err != nil {
+		return nil, err
+	}
+	if h, err := s.Open(group, ref.ID); !errors.Is(err, cluster.ErrNotHere) {
+		return h, err
 	}
 	index := max(s.opts.Live.Applied(group), 1)
 	g.back.add(s, index, false, ref)
@@ -287,7 +302,7 @@ func (g *group) fetchOne(ctx context.Context, peer cluster.NodeID, index uint64,
 		if err := sem.Acquire(ctx, weight); err != nil {
 			return nil, err
 		}
-		data, size, err := g.fetchData(ctx, peer, index, ref)
+		data, size, err := g.fetchData(chooseConnection(ctx, int64(ref.Size)), peer, index, ref)
 		if err != nil {
 			sem.Release(weight)
 			return nil, err

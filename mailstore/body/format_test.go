@@ -57,6 +57,7 @@ func golden() map[string][]byte {
 	a, b := goldenIDs()
 	seg, _ := goldenSegment()
 	items := []pushItem{{a, []byte("first body")}, {b, nil}}
+	last := piece{group: 7, id: a, size: pieceSize + 4, offset: pieceSize, data: []byte("last")}
 	resp := appendReport(nil, report{hasSpace: true, free: 1 << 33})
 	table := len(resp)
 	resp = append(resp, make([]byte, 3*fetchStateLen)...)
@@ -73,6 +74,7 @@ func golden() map[string][]byte {
 		"index-erased":   eraseIndexEntries(goldenIndex().append(nil), []uint32{segHeaderLen}, 62),
 		"notes":          appendNotes(nil, goldenNotes),
 		"push":           append(appendPushHead(nil, 7, items), "first body"...),
+		"piece":          append(appendPieceHead(nil, last), last.data...),
 		"push-response":  append(appendReport(nil, report{free: 77}), stDurable, stBadHash),
 		"fetch":          appendFetch(nil, 7, 1234, []fetchItem{{a, 4096, maxRange}, {b, 0, 10}}),
 		"fetch-response": append(resp, "first"...),
@@ -151,6 +153,7 @@ var parsers = map[string]func(b []byte) error{
 	"index-erased":   func(b []byte) error { _, err := parseSegIndex(b); return err },
 	"notes":          func(b []byte) error { _, err := parseNotes(b); return err },
 	"push":           func(b []byte) error { _, _, err := parsePush(b); return err },
+	"piece":          func(b []byte) error { _, err := parsePiece(b); return err },
 	"push-response":  func(b []byte) error { _, _, err := parseStates(b, 2); return err },
 	"fetch":          func(b []byte) error { _, _, _, err := parseFetch(b); return err },
 	"fetch-response": func(b []byte) error { _, _, err := parseFetched(b, 3); return err },
@@ -213,6 +216,7 @@ func fuzzParser(f *testing.F, name string) {
 
 func FuzzSegment(f *testing.F)       { fuzzParser(f, "segment") }
 func FuzzPush(f *testing.F)          { fuzzParser(f, "push") }
+func FuzzPiece(f *testing.F)         { fuzzParser(f, "piece") }
 func FuzzFetch(f *testing.F)         { fuzzParser(f, "fetch") }
 func FuzzFetchResponse(f *testing.F) { fuzzParser(f, "fetch-response") }
 func FuzzRedo(f *testing.F)          { fuzzParser(f, "redo") }

@@ -265,7 +265,7 @@ func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
 
 // classifyClaimed classifies the bodies that a pull has claimed. want lists those to request
 // now, for an entry at index. left lists those that stay claimed, including bodies
-// whose push is being written. The other claims are released.
+// whose push is arriving or being written. The other claims are released.
 func (g *group) classifyClaimed(claim []cluster.BodyRef) (want []cluster.BodyRef, index uint64, left []cluster.BodyRef) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -276,7 +276,7 @@ func (g *group) classifyClaimed(claim []cluster.BodyRef) (want []cluster.BodyRef
 			continue
 		}
 		left = append(left, r)
-		if g.inflight[r.ID] != nil {
+		if g.inflight[r.ID] != nil || g.isArriving(r.ID) {
 			continue
 		}
 		want = append(want, r)
@@ -288,7 +288,8 @@ func (g *group) classifyClaimed(claim []cluster.BodyRef) (want []cluster.BodyRef
 }
 
 // fetchSources lists the members to ask, beginning with first. turn rotates the order of
-// the others. Sick members come last, because each may take all of callTimeout.
+// the others. Non-voters follow the voters, because they may be copying over a full link. Sick members
+// come last, because each may take all of callTimeout.
 func (g *group) fetchSources(first cluster.NodeID, turn int) []cluster.NodeID {
 	members := g.s.opts.Members(g.id)
 	self := g.s.opts.Peers.Self()
@@ -302,15 +303,19 @@ func (g *group) fetchSources(first cluster.NodeID, turn int) []cluster.NodeID {
 			list = append(list, m)
 		}
 	}
-	var healthy, sick []cluster.NodeID
+	voters := g.s.opts.Voters(g.id).Others
+	var preferred, nonVoters, sick []cluster.NodeID
 	for _, m := range list {
-		if g.s.opts.IsSick(m) {
+		switch {
+		case g.s.opts.IsSick(m):
 			sick = append(sick, m)
-		} else {
-			healthy = append(healthy, m)
+		case m == first || slices.Contains(voters, m):
+			preferred = append(preferred, m)
+		default:
+			nonVoters = append(nonVoters, m)
 		}
 	}
-	return append(healthy, sick...)
+	return slices.Concat(preferred, nonVoters, sick)
 }
 
 const (

@@ -205,7 +205,7 @@ func TestSlowPeerHoldsNobody(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		l.mu.Lock()
-		if l.small != 0 || l.large != 0 || len(l.queue) != 0 {
+		if l.small != 0 || l.large.Load() != 0 || len(l.queue) != 0 {
 			t.Errorf("left: %d and %d bytes, %d queued", l.small, l.large, len(l.queue))
 		}
 		l.mu.Unlock()

@@ -24,25 +24,27 @@ type network struct {
 	s                               *Store
 	gatePulls, readPulls, backPulls *semaphore.Weighted // bytes in memory
 	backBundle                      atomic.Int64        // see adaptBundle
+	arriving                        arrivals
 
 	mu    sync.Mutex
 	lanes map[cluster.NodeID]*lane
-	unref map[unrefKey]uint64 // see Store.absentError
+	unref map[bodyKey]uint64 // see Store.absentError
 }
 
-type unrefKey struct {
+type bodyKey struct {
 	group cluster.GroupID
 	id    cluster.BodyID
 }
 
 func (n *network) init(s *Store) {
 	n.s = s
+	n.arriving.senders = make(map[cluster.NodeID]*sender)
 	n.gatePulls = semaphore.NewWeighted(s.opts.MaxPullBytes)
 	n.readPulls = semaphore.NewWeighted(s.opts.MaxPullBytes)
 	n.backPulls = semaphore.NewWeighted(s.opts.MaxPullBytes)
 	n.backBundle.Store(minBundle)
 	n.lanes = make(map[cluster.NodeID]*lane)
-	n.unref = make(map[unrefKey]uint64)
+	n.unref = make(map[bodyKey]uint64)
 }
 
 // recordUnreferenced records that the body was unreferenced at index now and returns the
@@ -50,7 +52,7 @@ func (n *network) init(s *Store) {
 func (n *network) recordUnreferenced(g cluster.GroupID, id cluster.BodyID, now uint64) uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	k := unrefKey{g, id}
+	k := bodyKey{g, id}
 	if since, ok := n.unref[k]; ok {
 		return since
 	}
@@ -91,15 +93,16 @@ type lane struct {
 	s      *Store
 	peer   cluster.NodeID
 	window cluster.Window
+	large  atomic.Int64 // bytes of the large bodies whose callers have left
 
 	mu    sync.Mutex
 	queue []*pushJob
 	small int64     // bytes queued and on their way
-	large int64     // the same for bodies that are pushed alone
 	rest  time.Time // until then nothing is pushed
 }
 
 type pushJob struct {
+	caller context.Context
 	group  cluster.GroupID
 	id     cluster.BodyID
 	data   []byte
@@ -117,14 +120,15 @@ type Spread struct {
 // Distribute pushes a body to other members in the background, concurrently with the
 // caller's own Put. It never waits for a slow or dead peer: if too many bytes are in
 // flight to one, the push is skipped and that peer's gate pulls the body. data must
-// not change afterwards. ctx matters only until the pushes are queued.
+// not change afterwards. The pushes report their progress to ctx, and outlast it. Until it
+// ends, the caller accounts for the memory of a large body.
 func (s *Store) Distribute(
 	ctx context.Context, group cluster.GroupID, id cluster.BodyID, data []byte, peers []cluster.NodeID,
 ) *Spread {
 	sp := &Spread{pending: len(peers), changed: make(chan struct{})}
 	for _, p := range peers {
 		mayPush := ctx.Err() == nil && s.opts.Peers != nil && p != s.opts.Peers.Self()
-		if !mayPush || !s.net.laneTo(p).enqueueJob(&pushJob{group, id, data, sp}) {
+		if !mayPush || !s.net.laneTo(p).enqueueJob(&pushJob{ctx, group, id, data, sp}) {
 			s.stats.pushDropped.Add(1)
 			sp.recordResult(false)
 		}
@@ -175,29 +179,19 @@ func (sp *Spread) Wait(ctx context.Context, n int) error {
 	}
 }
 
-// largeLimitFactor multiplies the byte limit for large bodies. Skipping one blocks its
-// group's log until the body is pulled.
-const largeLimitFactor = 4
-
-// byteBudget returns the byte counter that applies to a job, and its limit.
-func (l *lane) byteBudget(j *pushJob) (used *int64, most int64) {
-	if len(j.data) > pushBundle {
-		return &l.large, largeLimitFactor * l.s.opts.MaxPushBytes
-	}
-	return &l.small, l.s.opts.MaxPushBytes
-}
-
-// enqueueJob queues a job. It returns false if the lane is full or resting.
+// enqueueJob queues a small body, or starts the push of a large one. It returns false if the push is skipped.
 func (l *lane) enqueueJob(j *pushJob) bool {
+	if len(j.data) > MaxSmall {
+		return l.s.spawn(func() { l.pushLarge(j) })
+	}
 	l.mu.Lock()
-	used, most := l.byteBudget(j)
-	isFull := *used > 0 && *used+int64(len(j.data)) > most
+	isFull := l.small > 0 && l.small+int64(len(j.data)) > l.s.opts.MaxPushBytes
 	if isFull || time.Now().Before(l.rest) {
 		l.mu.Unlock()
 		return false
 	}
 	l.queue = append(l.queue, j)
-	*used += int64(len(j.data))
+	l.small += int64(len(j.data))
 	l.mu.Unlock()
 	l.window.Wake()
 	return true
@@ -215,24 +209,15 @@ func (l *lane) spawnRound(round func()) bool {
 // pushQueued pushes one bundle, and reports whether the peer answered.
 func (l *lane) pushQueued() bool {
 	jobs, more := l.takeBundle()
-	if more && len(jobs) > 1 {
+	if more {
 		l.window.Hurry()
-	} else if more {
-		l.window.Wake() // more large bodies at once would only share the bandwidth
 	}
 	if len(jobs) == 0 {
 		return false
 	}
-	states, err := l.sendBundle(jobs)
+	states, err := l.sendBundle(l.s.ctx, jobs)
 	for i, j := range jobs {
-		ok := err == nil && states[i] == stDurable
-		if ok {
-			l.s.stats.pushed.Add(1)
-			l.s.stats.pushedBytes.Add(uint64(len(j.data)))
-		} else {
-			l.s.stats.pushFailed.Add(1)
-		}
-		j.spread.recordResult(ok)
+		l.recordPush(j, err == nil && states[i] == stDurable)
 	}
 	l.mu.Lock()
 	l.releaseBytes(jobs)
@@ -245,6 +230,18 @@ func (l *lane) pushQueued() bool {
 		l.dropQueued()
 	}
 	return err == nil
+}
+
+// recordPush records the outcome of a push.
+func (l *lane) recordPush(j *pushJob, isDurable bool) {
+	if isDurable {
+		l.s.stats.pushed.Add(1)
+		l.s.stats.pushedBytes.Add(uint64(len(j.data)))
+		cluster.ReportProgress(j.caller)
+	} else {
+		l.s.stats.pushFailed.Add(1)
+	}
+	j.spread.recordResult(isDurable)
 }
 
 // takeBundle dequeues the oldest body and as many of its group as fit in a bundle. It reports
@@ -270,8 +267,7 @@ func (l *lane) takeBundle() (jobs []*pushJob, more bool) {
 // releaseBytes releases the bytes counted for jobs. mu is held.
 func (l *lane) releaseBytes(jobs []*pushJob) {
 	for _, j := range jobs {
-		used, _ := l.byteBudget(j)
-		*used -= int64(len(j.data))
+		l.small -= int64(len(j.data))
 	}
 }
 
@@ -288,7 +284,7 @@ func (l *lane) dropQueued() {
 	}
 }
 
-func (l *lane) sendBundle(jobs []*pushJob) ([]byte, error) {
+func (l *lane) sendBundle(ctx context.Context, jobs []*pushJob) ([]byte, error) {
 	items := make([]pushItem, len(jobs))
 	parts := make([][]byte, 1, len(jobs)+1)
 	total := 0
@@ -298,14 +294,21 @@ func (l *lane) sendBundle(jobs []*pushJob) ([]byte, error) {
 		total += len(j.data)
 	}
 	parts[0] = appendPushHead(make([]byte, 0, headLen+pushItemLen*len(items)), jobs[0].group, items)
+	return l.callPush(ctx, cluster.MethodBodyPush, len(jobs), total, parts...)
+}
+
+// callPush sends a request for count bodies of total bytes, and returns their states. The peer's disk
+// shows no progress, so it gets a second for each MiB.
+func (l *lane) callPush(ctx context.Context, m cluster.Method, count, total int, parts ...[]byte) ([]byte, error) {
 	mebibytes := total >> 20
-	ctx, cancel := context.WithTimeout(l.s.ctx, callTimeout+time.Duration(mebibytes)*time.Second)
+	ctx, cancel := cluster.WithStallTimeout(ctx, callTimeout+time.Duration(mebibytes)*time.Second)
 	defer cancel()
-	resp, err := l.s.opts.Peers.Call(ctx, l.peer, cluster.MethodBodyPush, parts...)
+	resp, err := l.s.opts.Peers.Call(ctx, l.peer, m, parts...)
 	if err != nil {
 		return nil, fmt.Errorf("push body: %w", err)
 	}
-	r, states, err := parseStates(resp, len(jobs))
+	cluster.ReportProgress(ctx)
+	r, states, err := parseStates(resp, count)
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ func (s *Store) registerHandlers() {
 		return
 	}
 	p.Handle(cluster.MethodBodyPush, s.servePush)
+	p.Handle(cluster.MethodBodyPiece, s.servePiece)
 	p.Handle(cluster.MethodBodyFetch, s.serveFetch)
 	p.Handle(cluster.MethodBodyHave, s.serveHave)
 }

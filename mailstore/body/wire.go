@@ -10,10 +10,14 @@ import (
 // wireVersion begins every request and response of this package.
 const wireVersion = 1
 
+// MaxSmall is the size in bytes up to which a body is pushed whole. A larger one goes in pieces.
+const MaxSmall = 256 << 10
+
 const (
-	maxItems   = 256     // bodies named by one request
-	maxRange   = 4 << 20 // bytes of bodies in one response to a fetch
-	pushBundle = 1 << 20 // small bodies are pushed together up to this
+	pieceSize  = 64 << 10 // bytes in each piece but the last
+	maxItems   = 256      // bodies named by one request
+	maxRange   = 4 << 20  // bytes of bodies in one response to a fetch
+	pushBundle = 1 << 20  // small bodies are pushed together up to this
 )
 
 // The lengths of the parts of requests and responses, in bytes.
@@ -21,6 +25,7 @@ const (
 	headLen      = 7  // version, group, number of bodies
 	reportLen    = 10 // version, whether there is space, free bytes
 	pushItemLen  = 36 // id, size
+	pieceItemLen = 44 // id, size, offset, length
 	fetchItemLen = 40 // id, offset, length
 )
 
@@ -32,7 +37,8 @@ const (
 	stFailed  = 3 // push: could not be written
 	stNotHere = 4
 	stGone    = 5 // fetch: nothing refers to it at the durable index given
-	stLater   = 6 // fetch: here, but the response is full
+	stLater   = 6 // fetch: here, but the response is full; piece: no memory yet
+	stPartial = 7 // piece: taken, but the body is not durable yet
 )
 
 type pushItem struct {
@@ -72,6 +78,43 @@ func parsePush(b []byte) (cluster.GroupID, []pushItem, error) {
 		return 0, nil, fmt.Errorf("%w: %d bytes after a push", errFormat, len(data))
 	}
 	return group, items, nil
+}
+
+// piece is a part of a large body. One without data only asks for memory.
+type piece struct {
+	group        cluster.GroupID
+	id           cluster.BodyID
+	size, offset int
+	data         []byte
+}
+
+// appendPieceHead encodes a piece up to where its data follows.
+func appendPieceHead(b []byte, p piece) []byte {
+	b = append(appendHead(b, p.group, 1), p.id[:]...)
+	b = binary.LittleEndian.AppendUint32(b, uint32(p.size))
+	b = binary.LittleEndian.AppendUint32(b, uint32(p.offset))
+	return binary.LittleEndian.AppendUint32(b, uint32(len(p.data)))
+}
+
+func parsePiece(b []byte) (piece, error) {
+	group, n, b, err := parseHead(b)
+	if err != nil {
+		return piece{}, err
+	}
+	if n != 1 || len(b) < pieceItemLen {
+		return piece{}, fmt.Errorf("%w: head of a piece", errFormat)
+	}
+	size := binary.LittleEndian.Uint32(b[32:])
+	offset := binary.LittleEndian.Uint32(b[36:])
+	if size > MaxBody || offset >= size || offset%pieceSize != 0 {
+		return piece{}, fmt.Errorf("%w: piece at %d of %d bytes", errFormat, offset, size)
+	}
+	p := piece{group: group, id: cluster.BodyID(b), size: int(size), offset: int(offset), data: b[pieceItemLen:]}
+	length := int(binary.LittleEndian.Uint32(b[40:]))
+	if length != len(p.data) || (length != 0 && length != min(pieceSize, p.size-p.offset)) {
+		return piece{}, fmt.Errorf("%w: piece of %d bytes", errFormat, len(p.data))
+	}
+	return p, nil
 }
 
 func appendHead(b []byte, group cluster.GroupID, n int) []byte {

@@ -10,6 +10,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
@@ -18,7 +19,7 @@ import (
 const (
 	// smallBody is the sealed size up to which a command is proposed while
 	// its body is still on its way; a larger one would hold up the log.
-	smallBody = 256 << 10
+	smallBody = body.MaxSmall
 	// smallBodies is the same for all bodies of a command together.
 	smallBodies = 1 << 20
 	// maxPartBytes bounds the Deliver command of one part, so that a message
@@ -456,7 +457,7 @@ func (w *Writer) proposeHandoff(ctx context.Context, keeper cluster.GroupID, p *
 
 // retryPart makes one more attempt to store a part in its own group.
 func (w *Writer) retryPart(ctx context.Context, p *part, s *sealed) (*commandpb.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
+	ctx, cancel := cluster.WithStallTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
 	defer cancel()
 	return w.proposeWithBodies(ctx, p.group, p.op, p.command, []*sealed{s})
 }

@@ -20,7 +20,7 @@ type slowBodies struct{ commit.Bodies }
 
 func (b slowBodies) Put(ctx context.Context, g cluster.GroupID, id cluster.BodyID, data []byte) error {
 	takes := time.Duration(len(data)) * time.Second / (2 << 20)
-	if end, ok := ctx.Deadline(); ok && time.Until(end) < takes {
+	if end, ok := cluster.FindDeadline(ctx); ok && time.Until(end) < takes {
 		return context.DeadlineExceeded
 	}
 	return b.Bodies.Put(ctx, g, id, data)

@@ -34,3 +34,18 @@ func TestMemory(t *testing.T) {
 		}
 	})
 }
+
+func TestSmallMessagePassesLargeOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMemory(64 << 20)
+		for range 2 {
+			go m.reserveBytes(t.Context(), 64<<20) //nolint:errcheck // the second waits until the test ends
+		}
+		synctest.Wait()
+		short, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := m.reserveBytes(short, 500_000); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -34,7 +34,7 @@ func (w *Writer) Recall(ctx context.Context, g cluster.GroupID, data [][]byte) e
 		c.Bodies = append(c.Bodies, bodies[i].ref.ID[:])
 		size += len(b)
 	}
-	ctx, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(size)))
+	ctx, cancel := cluster.WithStallTimeout(ctx, w.timeoutForSize(int64(size)))
 	defer cancel()
 	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_Recall{Recall: c}})
 	if err != nil {

@@ -56,16 +56,17 @@ func (w *Writer) withDefaultTimeout(ctx context.Context) (context.Context, conte
 	return context.WithTimeout(ctx, w.cfg.Timeout)
 }
 
-// deadlineFor is like withDefaultTimeout, with extra time for the given size of messages.
+// deadlineFor is like withDefaultTimeout, for storing messages of the given size. The time begins
+// anew whenever their transfer makes progress.
 func (w *Writer) deadlineFor(ctx context.Context, octets int64) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
+	if _, ok := cluster.FindDeadline(ctx); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, w.timeoutForSize(octets))
+	return cluster.WithStallTimeout(ctx, w.timeoutForSize(octets))
 }
 
-// timeoutForSize returns the time limit for storing the given size: one extra second per MiB,
-// as for pushes between nodes.
+// timeoutForSize returns how long storing the given size may show no progress. Sealing and the
+// disks show none, so they get one extra second per MiB.
 func (w *Writer) timeoutForSize(octets int64) time.Duration {
 	return w.cfg.Timeout + time.Duration(octets>>20)*time.Second
 }
@@ -73,7 +74,7 @@ func (w *Writer) timeoutForSize(octets int64) time.Duration {
 // detachDeadline returns a context that outlasts the caller's deadline. It ends after
 // HandoffTimeout, on Close, or when the caller is cancelled.
 func (w *Writer) detachDeadline(caller context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(caller), w.cfg.HandoffTimeout)
+	ctx, cancel := context.WithTimeout(cluster.WithProgressTo(context.WithoutCancel(caller), w.ctx), w.cfg.HandoffTimeout)
 	stopWriter := context.AfterFunc(w.ctx, cancel)
 	stopCaller := context.AfterFunc(caller, func() {
 		if errors.Is(caller.Err(), context.Canceled) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -77,4 +78,18 @@ func TestContentIDsAscend(t *testing.T) {
 		}
 		last = id
 	}
+}
+
+func TestProgressProlongsAWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &Writer{cfg: Config{Timeout: 5 * time.Second}}
+		ctx, cancel := w.deadlineFor(t.Context(), 400_000)
+		defer cancel()
+		begun := time.Now()
+		time.AfterFunc(4*time.Second, func() { cluster.ReportProgress(ctx) })
+		<-ctx.Done()
+		if took := time.Since(begun); took != 9*time.Second {
+			t.Errorf("it ended after %v", took)
+		}
+	})
 }

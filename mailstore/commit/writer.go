@@ -56,7 +56,7 @@ type Config struct {
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
 	Logger    *slog.Logger
 	// Timeout is how long a caller without a deadline waits. Default: 5 s. Messages have a
-	// second more for each MiB, where there is a majority.
+	// second more for each MiB, where there is a majority, counted from their last progress.
 	Timeout time.Duration
 	// HandoffTimeout is how long a partly stored delivery keeps trying to store or hand
 	// off the rest. Default: 2 min.
@@ -225,7 +225,8 @@ func (w *Writer) distributeBodies(ctx context.Context, g cluster.GroupID, bodies
 			sp.pushes = append(sp.pushes, w.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, voters.Others))
 		}
 		if len(nonVoters) > 0 {
-			w.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, nonVoters) // no write waits for them
+			// No write waits for them, so their progress prolongs none.
+			w.cfg.Bodies.Distribute(cluster.WithProgressTo(ctx, w.ctx), g, s.ref.ID, s.data, nonVoters)
 		}
 		go func() { sp.puts <- w.cfg.Bodies.Put(ctx, g, s.ref.ID, s.data) }()
 	}
