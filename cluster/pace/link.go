@@ -13,10 +13,10 @@ const (
 	interval = 100 * time.Millisecond
 	// looks is how often the round trip is read in an interval. The lowest counts, because jitter is no queue.
 	looks = 4
-	// A round trip may exceed the shortest one by a fifth and allowedQueue. That of a flow without a limit
-	// may exceed it by firstQueue more.
-	firstQueue   = 8 * time.Millisecond
+	// A round trip may exceed the shortest one by a third and allowedQueue.
 	allowedQueue = 3 * time.Millisecond
+	// longQueue is a delay that jitter does not explain.
+	longQueue = 30 * time.Millisecond
 	// drainTime is the time in which a sender tries to empty a queue.
 	drainTime = 300 * time.Millisecond
 	// keptShare is the part of the link's capacity below which no flow is slowed. A queue that remains
@@ -203,9 +203,21 @@ func (l *link) recordRate(total float64) {
 	if total >= keptShare*l.capacity {
 		l.lowRounds = 0
 	}
-	if l.lowRounds >= 2*settleRounds {
+	if l.lowRounds >= 2*settleRounds || (total < l.capacity && l.isSaturated(total)) {
 		l.rate, l.capacity = total, total
 	}
+}
+
+// isSaturated reports whether most bytes wait in a long queue although nothing slows them. The link then
+// carries all that it can. mu is held.
+func (l *link) isSaturated(total float64) bool {
+	queued := 0.0
+	for _, t := range l.transfers {
+		if (t.limit == 0 || t.calmRounds > settleRounds) && t.trip > t.shortest+longQueue {
+			queued += t.rate
+		}
+	}
+	return queued > total/2
 }
 
 // adjustLimit lowers the limit if the flow queues, and raises it otherwise. least is the factor that would
@@ -213,10 +225,7 @@ func (l *link) recordRate(total float64) {
 func (t *transfer) adjustLimit(d Direction, least, equalShare float64) {
 	t.tolerated -= t.tolerated / 64
 	queue := t.trip - t.shortest
-	allowed := allowedQueue + t.shortest/5
-	if t.limit == 0 {
-		allowed += firstQueue
-	}
+	allowed := allowedQueue + t.shortest/3
 	// Far below keptShare, the capacity has fallen, and the queue may well be this flow's.
 	isAtKeptShare := least > 0.9 && least < 1.2
 	switch {
@@ -238,6 +247,9 @@ func (t *transfer) adjustLimit(d Direction, least, equalShare float64) {
 		return
 	}
 	rate /= max(t.duty, 0.1) // a limit at the mean of a sender with pauses would lower that mean again and again
+	if t.limit > 0 {
+		rate = min(rate, t.limit)
+	}
 	t.limit = max(rate*max(1-excess.Seconds()/drainTime.Seconds(), least, keptShare), 2*idleRate)
 }
 

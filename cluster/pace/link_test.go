@@ -108,7 +108,7 @@ func runModels(t *testing.T, test func(*testing.T, *model)) {
 
 func TestBulkLeavesTheQueueShort(t *testing.T) {
 	runModels(t, func(t *testing.T, m *model) {
-		for _, mbit := range []float64{100, 20, 1000} {
+		for _, mbit := range []float64{100, 78, 20, 1000} {
 			share, queue := m.carryFlows(mbit, 0)
 			if share < 0.8 || queue > 15*ms {
 				t.Errorf("at %v Mbit/s: a share of %.2f, and a queue of %v", mbit, share, queue)
@@ -119,7 +119,7 @@ func TestBulkLeavesTheQueueShort(t *testing.T) {
 
 // TestForeignDelayStarvesNobody covers a radio link, a longer route and the queue of another program.
 func TestForeignDelayStarvesNobody(t *testing.T) {
-	for _, foreign := range []time.Duration{3 * ms, 8 * ms, 20 * ms, 200 * ms} {
+	for _, foreign := range []time.Duration{3 * ms, 10 * ms, 20 * ms, 200 * ms} {
 		runModels(t, func(t *testing.T, m *model) {
 			for range 4 {
 				if share, _ := m.carryFlows(50, foreign); share < 0.7 {
