@@ -18,7 +18,18 @@ import (
 //
 // Stream, Router and Fatal of the options are not used. It may be run again
 // after a crash.
-func Found(o Options) (err error) {
+func Found(o Options) error {
+	self := ServerName(o.Node, o.Incarnation)
+	return createLogAfterState(o, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(self), Address: raft.ServerAddress(self)})
+}
+
+// Rejoin creates the log of a new incarnation that keeps the state of the former one. A state holds only
+// committed entries, so it is as good as an installed one. The replica knows no members until a leader
+// adds it. The options are those of Found. Open the group afterwards, without Create.
+func Rejoin(o Options) error { return createLogAfterState(o) }
+
+// createLogAfterState creates an empty log, and a marker at the state's applied index.
+func createLogAfterState(o Options, servers ...raft.Server) (err error) {
 	o.Create, o.Bootstrap = true, false
 	if err := o.checkLocal(); err != nil {
 		return err
@@ -29,10 +40,10 @@ func Found(o Options) (err error) {
 	defer g.cancel()
 	index, term, err := o.Machine.Sync()
 	if err != nil {
-		return fmt.Errorf("group %s: found: %w", o.Group, err)
+		return fmt.Errorf("group %s: create the log: %w", o.Group, err)
 	}
 	if index == 0 || term == 0 {
-		return fmt.Errorf("group %s: found: %w: the state is empty", o.Group, cluster.ErrRefused)
+		return fmt.Errorf("group %s: create the log: %w: the state is empty", o.Group, cluster.ErrRefused)
 	}
 	if err := g.openFiles(); err != nil {
 		return err
@@ -44,7 +55,7 @@ func Found(o Options) (err error) {
 	}
 	marker, hasMarker := g.snaps.Newest()
 	if last != 0 || (hasMarker && marker.Index != index) {
-		return fmt.Errorf("group %s: found: %w: it has a history of its own", o.Group, cluster.ErrRefused)
+		return fmt.Errorf("group %s: create the log: %w: it has a history of its own", o.Group, cluster.ErrRefused)
 	}
 	// An entry of this group must never be of an older term than the state.
 	if err := g.store.RaiseTerm(term); err != nil {
@@ -56,9 +67,7 @@ func Found(o Options) (err error) {
 		ConfigurationIndex: index,
 		Floor:              term,
 		Taken:              time.Now(),
-		Configuration: raft.Configuration{Servers: []raft.Server{
-			{Suffrage: raft.Voter, ID: g.self, Address: raft.ServerAddress(g.self)},
-		}},
+		Configuration:      raft.Configuration{Servers: servers},
 	})
 }
 

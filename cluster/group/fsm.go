@@ -264,7 +264,8 @@ func (c *configurations) at(index uint64) (raft.Configuration, uint64, bool) {
 	defer c.mu.Unlock()
 	for i := len(c.list) - 1; i >= 0; i-- {
 		if c.list[i].index <= index {
-			return c.list[i].conf, c.list[i].index, true
+			isKnown := len(c.list[i].conf.Servers) > 0 // see Rejoin
+			return c.list[i].conf, c.list[i].index, isKnown
 		}
 	}
 	return raft.Configuration{}, 0, false

@@ -3,11 +3,15 @@ package node
 import (
 	"context"
 	"fmt"
+	"os"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/waittest"
 )
 
 // audiences are the sets of nodes that a leader still reaches in its last moment. The fourth node is
@@ -127,5 +131,27 @@ func TestStandbysTakeOver(t *testing.T) {
 		}
 		c.awaitCommits()
 		c.awaitVoters(5)
+	})
+}
+
+func TestReplicaRejoinsWithItsState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestCluster(t, 3)
+		m := c.members[2]
+		c.must(putValue(t.Context(), m.node, 1, "before", "yes"))
+		_, _, err := m.machines[1].Sync()
+		c.must(err)
+		c.cutPower(m)
+		c.must(putValue(t.Context(), c.members[0].node, 1, "after", "yes"))
+		c.must(os.RemoveAll(GroupDir(m.dir, 1)))
+		m.start()
+		waittest.Until(t, time.Minute, "the new incarnation votes", func() bool {
+			return slices.Contains(m.node.groups[1].Configuration(), group.Member{Node: m.row.ID, Incarnation: 2, Voter: true})
+		})
+		c.cutPower(c.members[0])
+		c.awaitCommits()
+		if got := m.machines[1].Get("before") + m.machines[1].Get("after"); got != "yesyes" {
+			t.Errorf("the values are %q", got)
+		}
 	})
 }

@@ -139,7 +139,7 @@ func (n *Node) SetRetention(t group.Tuning) {
 }
 
 // reopenReplica opens a replica that the node has had before. It returns nil and no error if
-// the replica must begin again with an empty state.
+// the replica must begin again with an empty log.
 func (n *Node) reopenReplica(g cluster.GroupID, id member.Identity) (*replica, error) {
 	isFounding := id.Seed != nil
 	r, err := n.tryOpenReplica(g, id.Incarnations[g], nil)
@@ -150,7 +150,7 @@ func (n *Node) reopenReplica(g cluster.GroupID, id member.Identity) (*replica, e
 		if len(id.Peers) == 1 {
 			return nil, fmt.Errorf("%w; no other node has this group, so its state was kept: run altmail cluster recover to continue from it", err)
 		}
-		n.c.Log.Error("the log of a group is lost or damaged; this node rejoins the group and copies its data from other nodes", "group", g, "err", err)
+		n.c.Log.Error("the log of a group is lost or damaged; this node rejoins the group and copies what it lacks from other nodes", "group", g, "err", err)
 		if n.c.Alarm != nil {
 			n.c.Alarm(group.Alarm{Kind: group.AlarmLogLost, Group: g})
 		}
@@ -168,8 +168,8 @@ func (n *Node) reopenReplica(g cluster.GroupID, id member.Identity) (*replica, e
 }
 
 // openReplica opens a group's replica. If the log is missing or damaged, the replica must not
-// keep its id, because it may have voted (R25). It starts with an empty state under
-// the next incarnation and waits to be added.
+// keep its id, because it may have voted (R25). It starts under the next incarnation and waits
+// to be added. It keeps its state, which may be the last copy.
 func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica, error) {
 	id := n.c.Local.Identity()
 	inc := id.Incarnations[g]
@@ -209,6 +209,9 @@ func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica
 		return nil, err
 	}
 	return n.tryOpenReplica(g, inc, func(o *group.Options) error {
+		if index, _ := o.Machine.Applied(); index > 0 {
+			return group.Rejoin(*o)
+		}
 		o.Create, o.Bootstrap = true, id.Seed != nil
 		return nil
 	})
@@ -236,9 +239,11 @@ func GroupDir(dataDir string, g cluster.GroupID) string {
 	return filepath.Join(dataDir, "groups", g.String())
 }
 
-// tryOpenReplica opens a replica. With create, it discards the state and calls create first.
+// tryOpenReplica opens a replica. It calls create first, if that is set. A state that is then
+// there under a first incarnation, or in a cluster that is being founded, is left from a failed attempt.
 func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create func(*group.Options) error) (*replica, error) {
-	m, err := n.c.Machine(g, create != nil)
+	reset := create != nil && (inc == 1 || n.c.Local.Identity().Seed != nil)
+	m, err := n.c.Machine(g, reset)
 	if err != nil {
 		return nil, err
 	}

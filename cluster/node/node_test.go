@@ -172,7 +172,7 @@ func TestIncarnations(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.leads(0)
-	if !slices.Equal(h.resets, []cluster.GroupID{1}) {
+	if len(h.resets) != 0 {
 		t.Errorf("reset %v", h.resets)
 	}
 	if inc := h.local().Identity().Incarnations; inc[0] != 1 || inc[1] != 2 {
@@ -183,7 +183,7 @@ func TestIncarnations(t *testing.T) {
 	if err != nil || len(servers) != 0 || r.IsLeader() {
 		t.Errorf("the new one takes part already: %v, %v", servers, err)
 	}
-	if rep := r.Report(); rep.ServerID != group.ServerName(h.id, 2) || rep.Leads || rep.Applied != 0 {
+	if rep := r.Report(); rep.ServerID != group.ServerName(h.id, 2) || rep.Leads || rep.Applied == 0 {
 		t.Errorf("report %+v", rep)
 	}
 	h.stop()
@@ -239,7 +239,7 @@ func TestJournal(t *testing.T) {
 	if err := errors.Join(err, f.Close()); err != nil {
 		t.Fatal(err)
 	}
-	begin("damaged", 2, 0, 1)
+	begin("damaged", 2)
 	h.stop()
 	if _, err := os.Stat(damagedJournal(h.dir)); err != nil {
 		t.Error(err)
@@ -255,12 +255,12 @@ func TestJournal(t *testing.T) {
 	if err := os.RemoveAll(JournalDir(h.dir)); err != nil {
 		t.Fatal(err)
 	}
-	begin("gone", 3, 0, 1)
+	begin("gone", 3)
 	h.stop()
 }
 
-// TestLastCopyIsKept: a node resets a group with a lost log only if it has peers that
-// can restore the state.
+// TestLastCopyIsKept: a node that has lost a log keeps the state, because its peers may be dead.
+// Without peers, it does not start.
 func TestLastCopyIsKept(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0, 1)
 	if err := h.start(); err != nil {
@@ -282,7 +282,7 @@ func TestLastCopyIsKept(t *testing.T) {
 		h.stop()
 	}
 	h.update(func(i *member.Identity) { i.Peers = []member.Node{self, {ID: cluster.NodeID{2}}} })
-	if err := h.start(); err != nil || !slices.Equal(h.resets, []cluster.GroupID{1}) {
+	if err := h.start(); err != nil || len(h.resets) != 0 {
 		t.Fatalf("with another member: %v, reset %v", err, h.resets)
 	}
 	h.stop()

@@ -145,7 +145,7 @@ func (v *clusterView) checkReplicas(n member.Node) (out []condition.Condition) {
 	for i, g := range v.running {
 		p := findReplica(g, n.ID)
 		switch {
-		case p == nil:
+		case p == nil || (up && !p.Reachable): // the latter has lost its log
 			// Until this node is in a group, it does not know who else is.
 			isKnown := n.ID == v.self || findReplica(g, v.self) != nil
 			if isKnown && up && !n.Leaving {
