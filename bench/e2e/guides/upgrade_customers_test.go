@@ -163,11 +163,8 @@ func (c *customers) payAt(node string) {
 	c.checkTerms()
 }
 
-// whatItWaitsFor is in the refusal of each feature of level 2.
-const whatItWaitsFor = "until all servers have been upgraded to version 0.2.0"
-
-// listNewCommands returns a command for each feature of level 2, in an order in which they work.
-func (c *customers) listNewCommands() []string {
+// listFeatureCommands returns a command for each feature of level 2, in an order in which they work.
+func (c *customers) listFeatureCommands() []string {
 	return []string{
 		"domain add moving.example --elsewhere",
 		"domain locate " + customerDomain + " partly",
@@ -182,55 +179,37 @@ func (c *customers) listNewCommands() []string {
 	}
 }
 
-// newForms has the path and the fields of each form of the user's page that needs level 2.
-var newForms = [][]string{
+// featureForms has the path and the fields of each form of the user's page that needs level 2.
+var featureForms = [][]string{
 	{"recovery", "password", password, "recovery", contact},
 	{"import/start", "password", password, "server", "mx.example.org", "old-address", "sam", "old-password", "former-password"},
 	{"domains/add", "domain", "sam.example"},
 }
 
-// postNewForms returns the result of each of newForms.
-func (c *customers) postNewForms(node string) (errs []error) {
+// postFeatureForms returns the result of each of featureForms.
+func (c *customers) postFeatureForms(node string) (errs []error) {
 	c.t.Helper()
 	var browser customer.Browser
 	_, err := browser.Open(c.t.Context(), findWeb(node), "login", "address", subscriber, "password", password)
 	must(c.t, err)
-	for _, form := range newForms {
+	for _, form := range featureForms {
 		_, err := browser.Open(c.t.Context(), findWeb(node), form[0], form[1:]...)
 		errs = append(errs, err)
 	}
 	return errs
 }
 
-// checkFeaturesWait checks that an upgraded node says what each feature of level 2 waits for.
-func (c *customers) checkFeaturesWait(node string) {
-	t := c.t
-	t.Helper()
-	for _, command := range append(c.listNewCommands(), "filter setup") {
-		out := c.check(node, "altmail "+command+" 2>&1 || echo exit $?")
-		if !strings.Contains(out, whatItWaitsFor) || !strings.HasSuffix(out, "exit 77\n") {
-			t.Errorf("before the level has risen, altmail %s prints:\n%s", command, out)
-		}
-	}
-	for i, err := range c.postNewForms(node) {
-		if err == nil || !strings.Contains(err.Error(), whatItWaitsFor) {
-			t.Errorf("before the level has risen, the form %s gets the error %v", newForms[i][0], err)
-		}
-	}
-	c.checkTerms()
-}
-
 // checkFeaturesWork uses each feature of level 2.
 func (c *customers) checkFeaturesWork(node string) {
 	t := c.t
 	t.Helper()
-	for _, command := range c.listNewCommands() {
+	for _, command := range c.listFeatureCommands() {
 		c.run(node, "altmail "+command)
 	}
 	c.run(node, "altmail domain claim remove "+subscriber+" sam.example")
-	for i, err := range c.postNewForms(node) {
+	for i, err := range c.postFeatureForms(node) {
 		if err != nil {
-			t.Errorf("the form %s: %v", newForms[i][0], err)
+			t.Errorf("the form %s: %v", featureForms[i][0], err)
 		}
 	}
 	must(t, deliverFromStranger(node, contact, "team@example.se", []byte("From: "+contact+"\r\nSubject: team\r\n\r\nHello.\r\n")))

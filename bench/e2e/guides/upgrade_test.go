@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	oldVersion = "0.1.0"
+	oldVersion = "0.2.0"
+	oldLevel   = 2
 	// oldDistVariable names the directory with the packages of oldVersion.
 	oldDistVariable = "ALTMAIL_OLD_DIST"
 	// oldGuides has the guides from that package.
@@ -33,8 +34,6 @@ type upgrade struct {
 	customers  *customers
 	newVersion string
 	versions   map[string]string // that each host has installed
-	// hasNewSettings is set while the cluster has settings that oldVersion does not know.
-	hasNewSettings bool
 }
 
 // TestUpgradeFromRelease upgrades two nodes and the backup host, returns to the old version, and then
@@ -61,10 +60,10 @@ func TestUpgradeFromRelease(t *testing.T) {
 	l.play(u.guide.section(t, "1. Prepare"))
 	lastOldSnapshot := u.pullFrom("node1")
 
-	t.Log("Two nodes and the backup host are upgraded, and use what level 1 permits.")
+	t.Log("Two nodes and the backup host are upgraded, and use what the old level permits.")
 	u.upgradeNode("node1")
-	u.customers.checkFeaturesWait("node1")
-	u.setNewSettings("node1")
+	u.nameSite("node1")
+	l.await("node1", "altmail cluster status --json | grep sites_pending")
 	u.leadAll("node1")
 	l.run("node1", "altmail sieve rule add "+subscriber+" subject bill --move Bills")
 	l.run("node1", "altmail account set "+subscriber+" --no-training")
@@ -80,12 +79,11 @@ func TestUpgradeFromRelease(t *testing.T) {
 	l.run("backup", fmt.Sprintf("runuser -u altmail -- altmail backup prune %s --max-unused 50%% --keep-within %.0fs", repository, time.Since(prepared).Seconds()))
 	l.check("backup", "test -s /srv/altmail-backup/unused")
 	u.awaitOffloading()
-	u.checkLevel(1)
+	u.checkLevel(oldLevel)
 	u.verify()
 
 	t.Log("All return to the old version.")
-	l.play(u.guide.section(t, "Remove the new settings"))
-	u.hasNewSettings = false
+	l.check("node1", "sed -i '/^site = /d' /etc/altmail/altmail.toml")
 	for _, host := range []string{"node2", "node1", "backup"} {
 		u.downgrade(host)
 	}
@@ -98,21 +96,23 @@ func TestUpgradeFromRelease(t *testing.T) {
 
 	t.Log("All nodes are upgraded.")
 	u.upgradeNode("node1")
-	u.setNewSettings("node1")
 	u.upgradeNode("node2")
 	u.leadAll("node3") // so the old version decides on the level until its end
-	u.checkLevel(1)
+	u.checkLevel(oldLevel)
 	u.upgradeNode("node3")
-	u.checkLevel(2)
+	u.checkLevel(oldLevel + 1)
+	u.checkOldNodeIsRefused("node3")
+	for _, node := range nodes {
+		u.nameSite(node)
+	}
+	l.await("node1", "altmail cluster status | grep 'Any one site may fail'")
 	u.checkOldBackupHost(lastOldSnapshot)
 	u.upgradeBackupHost()
-	l.run("node1", "altmail config unset accounts.imports_per_day")
 	for _, node := range nodes {
 		u.customers.payAt(node)
 	}
 	u.customers.prepay("node2", latecomer)
 	u.checkFilterRule("node2")
-	u.checkOldNodeIsRefused("node3")
 	u.awaitOffloading()
 	u.verify()
 	stopClients() // the filter would take their random text for spam
@@ -146,6 +146,7 @@ func (u *upgrade) installOldProvider() {
 	u.publish(outsideDomain, "@ MX 10 mx\n@ TXT \"v=spf1 ip4:"+nameServer+"/24 -all\"\n"+formatAddresses("outside")) // which is down
 	u.installProviderBy(readGuideFile(t, oldGuides+"install.md"))
 	u.check("backup", installPackage)
+	u.check("node1", "altmail config unset junk.rspamd junk.rspamd_controller") // until the clients have stopped
 	for _, node := range nodes {
 		u.versions[node] = oldVersion
 		u.check(node, `sed -i '/^\[pop3s\]/,/^listen/ s/^listen.*/listen = [":995"]/' /etc/altmail/altmail.toml; systemctl restart altmail`)
@@ -193,10 +194,6 @@ func (u *upgrade) verify() {
 func (u *upgrade) playOn(host, section string) {
 	u.t.Helper()
 	for _, c := range u.guide.section(u.t, section) {
-		if c.text == "altmail cluster status" && u.hasNewSettings {
-			u.awaitOnlyIgnoredSettings(host)
-			continue
-		}
 		out := u.run(host, c.text)
 		if found := regexp.MustCompile(`(?m)^altmail: .*`).FindString(out); found != "" {
 			u.t.Errorf("%s prints on %s: %s", c.text, host, found)
@@ -204,18 +201,11 @@ func (u *upgrade) playOn(host, section string) {
 	}
 }
 
-// awaitOnlyIgnoredSettings waits until the status has no other warnings than those that the guide expects.
-func (u *upgrade) awaitOnlyIgnoredSettings(host string) {
-	u.t.Helper()
-	u.t.Log(u.await(host, `status=$(altmail cluster status) || test $? = 3; echo "$status"
-		! grep '^!' <<<"$status" | grep -v 'this version does not know it'`))
-}
-
 // checkVersions waits until the status shows the version that each node has installed.
 func (u *upgrade) checkVersions(host string) {
 	u.t.Helper()
 	for _, node := range nodes {
-		u.await(host, fmt.Sprintf(`{ altmail cluster status || true; } | grep '^%s' | grep -wF '%s'`, node, u.versions[node]))
+		u.await(host, fmt.Sprintf(`{ altmail cluster status || true; } | grep '^%s' | tr ' ' '\n' | grep -xF '%s'`, node, u.versions[node]))
 	}
 }
 
@@ -235,33 +225,27 @@ func (u *upgrade) upgradeBackupHost() {
 	u.check("backup", "systemctl is-active altmail-backup.timer; altmail version | grep -F '"+u.newVersion+"'")
 }
 
-// downgrade takes a host back to the old version. Nothing of the new one may keep running.
+// downgrade takes a host back to the old version.
 func (u *upgrade) downgrade(host string) {
 	u.t.Helper()
 	u.offerPackage(oldVersion)
 	const section = "Install the old package"
 	if host == "backup" {
 		u.run(host, u.guide.section(u.t, section)[0].text)
-		u.check(host, "systemctl is-active altmail-backup.timer; altmail version | grep -F "+oldVersion)
+		u.check(host, "systemctl is-active altmail-backup.timer; altmail version | tr ' ,' '\\n' | grep -xF "+oldVersion)
 		return
 	}
 	u.playOn(host, section)
 	u.versions[host] = oldVersion
 	u.checkVersions(host)
-	if left := u.check(host, "systemctl list-units --no-legend 'altmail-r*'"); left != "" {
-		u.t.Errorf("the old package has left these units on %s:\n%s", host, left)
-	}
 	u.clients.awaitTraffic(nodes...)
 }
 
-// setNewSettings keeps two behaviours of the old version, as the guide advises.
-func (u *upgrade) setNewSettings(node string) {
+// nameSite gives an upgraded node a site of its own.
+func (u *upgrade) nameSite(node string) {
 	u.t.Helper()
-	for _, c := range u.guide.section(u.t, "Keep what 0.1.0 did") {
-		u.t.Log(u.check(node, c.text+" 2>&1 || test $? = 3"))
-	}
-	u.hasNewSettings = true
-	u.await(node, "curl -sSk -u "+anna+":"+password+" --verbose imaps://localhost/ 2>&1 | grep AUTH=SCRAM-SHA-256")
+	u.check(node, `sed -i '/^\[cluster\]/a site = "site-of-`+node+`"' /etc/altmail/altmail.toml; systemctl restart altmail`)
+	u.await(node, "{ altmail cluster status || test $? = 3; } | grep '1 more node may fail'")
 }
 
 // leadAll makes a node the leader of all groups, and lets it serve as such.
@@ -321,7 +305,7 @@ func (u *upgrade) drill() {
 	checkMatches(u.t, strings.Join(u.play(backups.section(u.t, "Rehearse a restore")), ""), "the drill passed")
 }
 
-// checkOldBackupHost checks what the old version can still do with a cluster at level 2.
+// checkOldBackupHost checks what the old version can still do with a cluster at the new level.
 func (u *upgrade) checkOldBackupHost(oldSnapshot string) {
 	u.t.Helper()
 	u.pullFrom("node2")
