@@ -143,11 +143,15 @@ func (l *link) adjustFlows() bool {
 		case t.idleRounds >= settleRounds:
 			t.limit = 0
 			l.dropFlow(f, nil)
-		case t.idleRounds > 0:
+		case t.idleRounds > 0 || total == 0:
 		case t.rate < keptShare*total/float64(busy):
-			t.raiseLimit()
+			t.raiseToShare(f.direction, total/float64(busy))
 		default:
 			t.adjustLimit(f.direction, keptShare*l.capacity/total, total/float64(busy))
+		}
+		// A slow flow gets few acknowledgments, so its round trip stays long after the queue has gone.
+		if f.direction == Out && t.limit > 0 && t.idleRounds == 0 {
+			t.limit = max(t.limit, keptShare*keptShare*l.capacity/float64(busy))
 		}
 		// An unchanged limit is set again, because the kernel's own tuning of the window overwrites it.
 		if before == 0 && t.limit == 0 {
@@ -183,7 +187,7 @@ func (l *link) measureFlows() (total float64, busy int) {
 		t.sampled = time.Now()
 		total += t.rate
 		t.idleRounds++
-		if t.rate >= idleRate {
+		if t.rate >= idleRate || (f.direction == Out && t.limit > 0 && t.duty > 0.5) { // a low limit causes long gaps
 			t.idleRounds = 0
 			busy++
 		}
@@ -231,7 +235,7 @@ func (t *transfer) adjustLimit(d Direction, least, equalShare float64) {
 	switch {
 	case queue > t.tolerated+allowed && isAtKeptShare:
 		t.recordVainRound(queue)
-	case least < 0.86:
+	case least < 0.86 || queue < allowed/2:
 		t.vainRounds = 0
 	}
 	excess := queue - t.tolerated
@@ -267,6 +271,15 @@ func (t *transfer) recordVainRound(queue time.Duration) {
 	if t.vainQueue-queue < interval/2 {
 		t.tolerated = 2 * min(queue, t.vainQueue)
 		t.calmRounds = settleRounds
+	}
+}
+
+// raiseToShare is raiseLimit for a flow below an equal share. While it queues, it gets no more than that.
+func (t *transfer) raiseToShare(d Direction, equalShare float64) {
+	t.raiseLimit()
+	if d == Out && t.trip > t.shortest+t.tolerated+longQueue && (t.limit == 0 || t.limit > equalShare) {
+		t.limit = max(equalShare, 2*idleRate)
+		t.calmRounds = 0
 	}
 }
 

@@ -143,3 +143,18 @@ func TestOnlyARefusalIsReported(t *testing.T) {
 		}
 	}
 }
+
+// TestSenderInAGapStaysPaced covers the pause after a large segment. Its socket may hold megabytes more.
+func TestSenderInAGapStaysPaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := new(modelSocket)
+		l := link{transfers: map[*Flow]*transfer{{socket: s}: {limit: 2 * idleRate, duty: 1, sampled: time.Now()}}}
+		for range 2 * settleRounds {
+			<-time.After(interval)
+			s.busy += interval
+			if !l.adjustFlows() {
+				t.Fatal("it was released")
+			}
+		}
+	})
+}

@@ -206,7 +206,7 @@ func TestSlowPeerHoldsNobody(t *testing.T) {
 		synctest.Wait()
 		l.mu.Lock()
 		if l.small != 0 || l.large.Load() != 0 || len(l.queue) != 0 {
-			t.Errorf("left: %d and %d bytes, %d queued", l.small, l.large, len(l.queue))
+			t.Errorf("left: %d and %d bytes, %d queued", l.small, l.large.Load(), len(l.queue))
 		}
 		l.mu.Unlock()
 	})
