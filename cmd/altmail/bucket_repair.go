@@ -53,7 +53,7 @@ func (c *bucketRepairCmd) Run(e *env, a adminClient) (err error) {
 	}
 	fmt.Fprintf(c.textOutput(e), "%s restored from the backup\n", formatCount(r.repaired, "body", "bodies"))
 	if r.stillLost > 0 {
-		fmt.Fprintf(c.textOutput(e), "%s lost earlier, and not in this backup\n",
+		fmt.Fprintf(c.textOutput(e), "%s lost earlier or missing on this node, and not in this backup\n",
 			formatCount(r.stillLost, "body", "bodies"))
 	}
 	switch {

@@ -1,11 +1,16 @@
 package offload_test
 
 import (
+	"errors"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/offload"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // TestRepairWithoutBucket has the state that a recovery leaves if the directory is older than the
@@ -34,6 +39,38 @@ func TestRepairWithoutBucket(t *testing.T) {
 	f.check(err)
 	expectStranded(0)
 	f.want(false, m)
+}
+
+// A body may be damaged on the only node, and is then not recorded as lost.
+func TestRepairDamagedLastCopy(t *testing.T) {
+	t.Parallel()
+	fs := vfs.NewMem()
+	f := &fixture{T: t, Stack: storetest.NewWith(t, storetest.Options{FS: fs})}
+	f.account = f.Account("anna@example.org", "pw")
+	g := f.account.Group()
+	f.mail, _ = f.MailState(g)
+	m, intact := f.add(5000), f.add(100)
+	data, err := f.Bodies.ReadByKey(g, [16]byte(m.body[:]))
+	f.check(err)
+	for _, path := range f.Bodies.ListActiveFiles() {
+		file, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
+		f.check(err)
+		_, err = file.WriteAt(make([]byte, 100), 4500)
+		f.check(errors.Join(err, file.Close()))
+	}
+	if err := f.Bodies.Verify(f.Context(), g, m.body); !errors.Is(err, mailstore.ErrDamaged) {
+		t.Fatalf("the body is not damaged: %v", err)
+	}
+
+	for _, want := range []int{1, 0} {
+		page, err := f.Offload.ListLost(f.Context(), g, cluster.BodyID{})
+		f.check(err)
+		repaired, err := f.Offload.Repair(f.Context(), g, [][]byte{data})
+		if f.check(err); len(page.Bodies) != want || repaired != want {
+			t.Fatalf("%d bodies are listed and %d repaired, want %d", len(page.Bodies), repaired, want)
+		}
+	}
+	f.want(false, m, intact)
 }
 
 func TestRecoveredClusterWaitsForClaim(t *testing.T) {

@@ -224,8 +224,8 @@ func (m *Manager) ListMissing(ctx context.Context, g cluster.GroupID, after clus
 	return out, nil
 }
 
-// ListLost is ListMissing for the bodies that are recorded as lost, and needs no bucket. Without
-// one it includes offloaded bodies, which a recovery from a lagging node can leave.
+// ListLost is ListMissing for the bodies that are recorded as lost or that this node lacks, and needs no
+// bucket. Without one it includes offloaded bodies, which a recovery from a lagging node can leave.
 func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster.BodyID) (out MissingPage, err error) {
 	s, err := m.syncSettings(ctx)
 	if err != nil {
@@ -244,7 +244,7 @@ func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster
 		if err != nil {
 			return MissingPage{}, err
 		}
-		if b.Lost || (b.Suffix != 0 && !s.IsAttached()) {
+		if b.Lost || (b.Suffix != 0 && !s.IsAttached()) || m.lacksBody(g, b) {
 			out.Bodies = append(out.Bodies, b.BodyRef)
 		}
 		rows++
@@ -255,6 +255,11 @@ func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster
 	}
 	out.IsLast = true
 	return out, nil
+}
+
+// lacksBody reports whether this node should hold a body and does not, for example after damage.
+func (m *Manager) lacksBody(g cluster.GroupID, b state.Body) bool {
+	return b.IsLocal() && !m.Has(g, b.ID)
 }
 
 // readMissing returns a group's report, and the bodies that still need its missing objects.
@@ -291,14 +296,20 @@ func (m *Manager) Repair(ctx context.Context, g cluster.GroupID, data [][]byte) 
 		if found && !b.IsLocal() {
 			wanted = append(wanted, sealed)
 		}
+		if found && m.lacksBody(g, b) { // other nodes that lack it fetch it from here
+			if err := m.PutVerified(ctx, g, b.ID, sealed); err != nil {
+				return repaired, err
+			}
+			repaired++
+		}
 	}
 	if len(wanted) == 0 {
-		return 0, nil
+		return repaired, nil
 	}
 	if err := m.recallBodies(ctx, g, wanted); err != nil {
-		return 0, err
+		return repaired, err
 	}
-	return len(wanted), m.requestSweep(ctx, g)
+	return repaired + len(wanted), m.requestSweep(ctx, g)
 }
 
 // requestSweep has the missing objects counted again, if the report does not name them all.
