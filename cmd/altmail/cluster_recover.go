@@ -301,6 +301,9 @@ func checkNoOtherMember(ctx context.Context, was member.Identity) error {
 
 // carryOut runs the saved plan and prints the result.
 func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
+	if r.VerifiesBodies() {
+		fmt.Fprintln(e.stderr, "Merging and verifying the bodies. This reads all mail on this node.")
+	}
 	sum, err := r.Run()
 	if stopped, ok := errors.AsType[*offline.RemainderError](err); ok {
 		return c.checkRemainders(r.Was.Name, stopped.Remainders)

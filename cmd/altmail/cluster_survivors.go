@@ -152,6 +152,12 @@ func describeRemainders(remainders []offline.Remainder) string {
 
 // explainExports returns the steps that bring the remainders to the node base.
 func explainExports(base string, remainders []offline.Remainder) string {
+	for _, r := range remainders {
+		if r.IsUnmergeable {
+			return fmt.Sprintf("%sNo export brings the entries of %s to %s, which has another history or has missed "+
+				"a change of the root key. To keep them, recover from %[2]s.", describeRemainders(remainders), r.Name, base)
+		}
+	}
 	steps := fmt.Sprintf("%sCopy the --dry-run --json report of %s to these nodes, and export what it lacks:\n",
 		describeRemainders(remainders), base)
 	flags := ""

@@ -60,6 +60,9 @@ type Remainder struct {
 	Name   string
 	Groups []cluster.GroupID // in which it has newer entries
 	Bodies int
+	// IsUnmergeable means that no export helps, because those entries are of another history or need a
+	// newer root key.
+	IsUnmergeable bool
 }
 
 // Forecast is the outcome of a recovery at one survivor, with the bundles of the others.
@@ -97,6 +100,13 @@ func (s *Survivor) hasRootOf(other *Survivor) bool {
 	return s.open == nil || other.Root <= s.NewestRoot
 }
 
+// canMerge reports whether s could take the newer entries that other has of a group, given an export.
+func (s *Survivor) canMerge(other *Survivor, g cluster.GroupID) bool {
+	own, newer := s.findReplica(g), other.findReplica(g)
+	isForked := newer.Index < own.Applied || newer.contradicts(own)
+	return !isForked && (g != cluster.Directory || s.hasRootOf(other))
+}
+
 func listAllGroups(all []*Survivor) (groups []cluster.GroupID) {
 	for _, s := range all {
 		for _, r := range s.replicas {
@@ -115,8 +125,7 @@ func (f *Forecast) addGroup(g cluster.GroupID, base *Survivor, all []*Survivor) 
 		if r.locateEnd().isAfter(newest.locateEnd()) {
 			newest = r
 		}
-		isReadable := g != cluster.Directory || base.hasRootOf(s)
-		if r.locateEnd().isAfter(end) && r.canContinue(own.GroupReport) && isReadable && !r.contradicts(own) {
+		if r.locateEnd().isAfter(end) && r.canContinue(own.GroupReport) && base.canMerge(s, g) {
 			chosen, end = r, r.locateEnd()
 			f.sources[g] = s
 		}
@@ -137,6 +146,7 @@ func (f *Forecast) addGroup(g cluster.GroupID, base *Survivor, all []*Survivor) 
 	for i, s := range all {
 		if s.findReplica(g).locateEnd().isAfter(end) {
 			f.Remainders[i].Groups = append(f.Remainders[i].Groups, g)
+			f.Remainders[i].IsUnmergeable = f.Remainders[i].IsUnmergeable || !base.canMerge(s, g)
 		}
 		f.Remainders[i].Bodies += s.countHeld(g, missing)
 	}

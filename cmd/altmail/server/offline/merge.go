@@ -171,6 +171,11 @@ type bodyMerger struct {
 	hasBucket bool
 }
 
+// VerifiesBodies reports whether Run reads all bodies of this node, which may take long.
+func (r *Recovery) VerifiesBodies() bool {
+	return len(r.Others) > 0 && !r.LoseCopies && r.Plan.Step < stepAdopted
+}
+
 // mergeBodies stores the missing bodies that the bundles carry. Without consent, it returns a
 // RemainderError if a survivor holds further ones, so that none of those is recorded as lost.
 func (r *Recovery) mergeBodies(o *stores) error {
@@ -197,6 +202,11 @@ func (r *Recovery) mergeBodies(o *stores) error {
 		})
 		if err := errors.Join(err, puts.Wait()); err != nil {
 			return fmt.Errorf("merge the bodies of %s: %w", s.Name, err)
+		}
+	}
+	if r.VerifiesBodies() {
+		if err := m.setAsideDamaged(); err != nil {
+			return err
 		}
 	}
 	missing, err := m.recallPresent()
@@ -233,12 +243,38 @@ func (m bodyMerger) storeBody(g cluster.GroupID, data []byte) error {
 	if err != nil || !found || !m.wantsBody(b) {
 		return err
 	}
-	// Verify sets a damaged copy aside, so that this one takes its place.
-	err = m.bodies.Verify(context.Background(), g, b.ID)
-	if !errors.Is(err, cluster.ErrNotHere) && !errors.Is(err, mailstore.ErrDamaged) {
+	if isIntact, err := m.verifyBody(g, b.ID); isIntact || err != nil {
 		return err
 	}
 	return m.bodies.PutVerified(context.Background(), g, b.ID, data)
+}
+
+// verifyBody reads this node's copy of a body. It sets a damaged one aside, which then counts as missing.
+func (m bodyMerger) verifyBody(g cluster.GroupID, id cluster.BodyID) (isIntact bool, err error) {
+	err = m.bodies.Verify(context.Background(), g, id)
+	if errors.Is(err, cluster.ErrNotHere) || errors.Is(err, mailstore.ErrDamaged) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// setAsideDamaged verifies the wanted bodies, while the other survivors can still supply theirs.
+func (m bodyMerger) setAsideDamaged() error {
+	for _, g := range m.states.ListMailGroups() {
+		mail, _ := m.states.Mail(g)
+		for b, err := range mail.AllBodiesAfter(cluster.BodyID{}) {
+			if err != nil {
+				return err
+			}
+			if !m.wantsBody(b) {
+				continue
+			}
+			if _, err := m.verifyBody(g, b.ID); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // recallPresent makes the wanted bodies local that this node has, and returns those that it lacks.

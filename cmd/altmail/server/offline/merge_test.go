@@ -35,9 +35,9 @@ func (s *testSurvivor) exportFor(t *testing.T, recipient *Survivor) *Survivor {
 	return read
 }
 
-// TestRandomSurvivors recovers at any of several stale and half-copied survivors, with only the exports
-// that it is asked for, and with an interruption. Each group must end in its newest surviving state,
-// with every body that any survivor had.
+// TestRandomSurvivors recovers at any of several stale, half-copied and damaged survivors, with only
+// the exports that it is asked for, and with an interruption. Each group must end in its newest
+// surviving state, with every body that any survivor had.
 func TestRandomSurvivors(t *testing.T) {
 	slowtest.SkipUnlessEnabled(t)
 	h := recordHistory(t)
@@ -49,6 +49,9 @@ func TestRandomSurvivors(t *testing.T) {
 				nodes = append(nodes, h.makeSurvivor(t, rng, i+1, seed%3 == 0))
 			}
 			rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+			if seed%2 == 0 {
+				h.addDamagedBodies(t, nodes[0])
+			}
 			steps := []string{"merged", "applied 1", "applied", "bodies", "adopted", "founded"}
 			recoverAtFirst(t, nodes, steps[rng.IntN(len(steps))])
 			h.checkRecovered(t, nodes)
@@ -186,6 +189,25 @@ func TestForkIsNotMerged(t *testing.T) {
 	} {
 		if got := ForecastRecovery(base, []*Survivor{base, newer}).Remainders; len(got) != want {
 			t.Errorf("%+v: the remainders are %+v", base.replicas[0], got)
+		}
+	}
+}
+
+// The operator must not be sent for an export that changes nothing.
+func TestExportIsAskedOnlyIfItHelps(t *testing.T) {
+	base := NewSurvivor("", cluster.NodeID{1}, "a", []GroupReport{{Applied: 5, Index: 5, Term: 1}})
+	base.NewestRoot = 1
+	base.open = func() (io.ReadCloser, error) { return nil, errBundle }
+	for _, c := range []struct {
+		root          keyring.Epoch
+		index         uint64
+		isUnmergeable bool
+	}{{1, 9, false}, {2, 9, true}, {1, 4, true}} {
+		other := NewSurvivor("", cluster.NodeID{2}, "b", []GroupReport{{Index: c.index, Term: 2}})
+		other.Root = c.root
+		got := ForecastRecovery(base, []*Survivor{base, other}).Remainders
+		if len(got) != 1 || got[0].IsUnmergeable != c.isUnmergeable {
+			t.Errorf("%+v: the remainders are %+v", c, got)
 		}
 	}
 }

@@ -212,3 +212,17 @@ func writeLog(t *testing.T, o group.Options, log []cluster.Entry, marker, applie
 	_, _, err = o.Machine.Sync()
 	statetest.NoError(t, err)
 }
+
+// addDamagedBodies gives a survivor a damaged copy of each body that it lacks, so that it seems complete.
+func (h *history) addDamagedBodies(t *testing.T, s *testSurvivor) {
+	o, err := openStores(s.Config, h.Ring, s.Was.Groups)
+	statetest.NoError(t, err)
+	for g, end := range s.reached {
+		for _, b := range h.referenced[g][end] {
+			if b.IsLocal() && !s.holds[b.ID] {
+				statetest.NoError(t, o.bodies.Put(t.Context(), g, b.ID, make([]byte, b.Size)))
+			}
+		}
+	}
+	statetest.NoError(t, o.close())
+}
