@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -38,6 +39,9 @@ func (s *Server) Leave(ctx context.Context, r *adminpb.LeaveRequest) (*adminpb.L
 	if err != nil {
 		return nil, err
 	}
+	// The call that began the leave has recorded it. This node can commit nothing more, and would stop
+	// without an answer while it tried.
+	audit.MarkRecorded(ctx)
 	s.c.Left()
 	return &adminpb.LeaveResponse{Outlook: describeNextFailure(outlook)}, nil
 }

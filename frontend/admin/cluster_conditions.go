@@ -74,9 +74,13 @@ func listAlarms(name string, report member.NodeReport) (out []condition.Conditio
 	return out
 }
 
-// checkNode returns the problems of a node that does not answer or lacks mail.
+// checkNode returns the problems of a node that does not answer, lacks mail or has not finished leaving.
 func (v *clusterView) checkNode(n member.Node) (out []condition.Condition) {
 	if report, up := v.reports[n.ID]; up {
+		if n.Leaving {
+			out = append(out, nodeLeaving.New("", "node %s has begun to leave, and serves no clients; "+
+				"if that lasts, run there: altmail cluster leave", n.Name))
+		}
 		if !v.holdsAllMail(report) {
 			out = append(out, nodeFilling.New("", "node %s does not hold all mail yet"+waitAdvice, n.Name))
 		}

@@ -145,6 +145,7 @@ func TestConditionsOfNodes(t *testing.T) {
 		"up new":              {"replica_missing n1 groups 0 to 2: node n1 holds no replica yet;"},
 		"new new":             {"replica_missing n0"},
 		"up joining":          {"node_filling n1", "replica_not_voting n1 groups 0 to 2: node n1 is not a voter yet;"},
+		"up leaving":          {"node_leaving n1"},
 		"up half":             {"replica_not_voting n1 group 2:"},
 		"up behind":           {"replica_behind n1 groups 0 to 2: node n1 is 100000 entries behind;"},
 		"up alarm":            {"data_copied n1 n1, groups 0 to 2: text"},

@@ -22,6 +22,12 @@ var (
 		Meaning:  "A node has joined, but holds no data and does not answer.",
 		Remedy:   "Start it, and see `systemctl status altmail` there.",
 	})
+	nodeLeaving = condition.Define(condition.Kind{
+		Code:     "node_leaving",
+		Severity: condition.Warning,
+		Meaning:  "A node has begun to leave, and serves no clients.",
+		Remedy:   "If that lasts, run `altmail cluster leave` there again.",
+	})
 	nodeSick = condition.Define(condition.Kind{
 		Code:          "node_sick",
 		Severity:      condition.Problem,

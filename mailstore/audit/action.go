@@ -109,6 +109,18 @@ func AddDetail(ctx context.Context, word string) {
 	}
 }
 
+// MarkRecorded says that ctx's action, if there is one, has only completed one that is recorded. Its
+// success then writes no record.
+func MarkRecorded(ctx context.Context) {
+	a := actionFromContext(ctx)
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.done = true
+}
+
 // Record commits the action's record now, if it is not there yet.
 func (a *Action) Record(ctx context.Context) error {
 	a.mu.Lock()

@@ -279,3 +279,15 @@ func TestNoMajority(t *testing.T) {
 		}
 	})
 }
+
+func TestMarkRecorded(t *testing.T) {
+	r := newRig(t, newRing(t), 1)
+	for want, failure := range []string{"", "unavailable"} {
+		ctx, action := r.Begin(t.Context(), WithChange, Event{Verb: "cluster leave"})
+		MarkRecorded(ctx)
+		action.End(ctx, failure)
+		if got := r.list(); len(got) != want {
+			t.Errorf("with the failure %q, the records are %q", failure, got)
+		}
+	}
+}
