@@ -21,6 +21,10 @@ const (
 	backfillMaxGap = time.Minute
 	backfillGroups = 1 // groups filled concurrently; backfill is not urgent
 	backfillCalls  = 2 // one keeps the link busy while the other stores its bodies and pauses
+	backfillBatch  = 4 * maxItems
+	// backfillTurn is how long the backfill asks the same member first. A new source takes a second or two
+	// to fill the link.
+	backfillTurn = time.Minute
 )
 
 // Live iterates over the bodies that a group's state refers to, in ascending
@@ -392,9 +396,10 @@ func (g *group) releaseFill() {
 	g.back.mu.Unlock()
 }
 
-// fetchDue fetches the bodies that are due. It spreads them over the members by id to
-// share the load.
+// fetchDue fetches the bodies that are due. The members take turns as their source, to share the load.
 func (g *group) fetchDue(ctx context.Context) {
+	begun := time.Now()
+	firstTurn := int(g.s.opts.Peers.Self()[0]) // so that nodes that copy at once may use different sources
 	for ctx.Err() == nil {
 		if g.back.len() <= g.back.limit/2 {
 			if err := g.scanLive(ctx); err != nil {
@@ -402,24 +407,17 @@ func (g *group) fetchDue(ctx context.Context) {
 				return
 			}
 		}
-		refs, index := g.back.dueBodies(time.Now(), 4*maxItems)
+		refs, index := g.back.dueBodies(time.Now(), backfillBatch)
 		refs = g.stillWanted(refs, index)
-		peers := len(g.s.opts.Members(g.id))
-		if len(refs) == 0 || peers == 0 {
+		if len(refs) == 0 || len(g.s.opts.Members(g.id)) == 0 {
 			return
 		}
-		shares := make([][]cluster.BodyRef, peers)
-		for _, r := range refs {
-			i := int(r.ID[len(r.ID)-1]) % peers
-			shares[i] = append(shares[i], r)
+		turn := firstTurn + int(time.Since(begun)/backfillTurn)
+		var calls sync.WaitGroup
+		for share := range slices.Chunk(refs, (len(refs)+backfillCalls-1)/backfillCalls) {
+			calls.Go(func() { g.fillShare(ctx, turn, index, share) })
 		}
-		for i, share := range shares {
-			var calls sync.WaitGroup
-			for part := range slices.Chunk(share, max((len(share)+backfillCalls-1)/backfillCalls, 1)) {
-				calls.Go(func() { g.fillShare(ctx, i, index, part) })
-			}
-			calls.Wait()
-		}
+		calls.Wait()
 	}
 }
 
