@@ -17,7 +17,7 @@ var testsWaking = flag.Bool("wake", false, "run TestThunderbirdComesBack")
 // show new mail within 30 seconds, without a click. Thunderbird 153.9 does not after BYE or a plain close.
 func TestThunderbirdComesBack(t *testing.T) {
 	if !*testsWaking {
-		t.Skip("needs -wake")
+		t.Skip("it waits for minutes: .ci/long wake")
 	}
 	for name, sendAway := range map[string]func(*seat) error{
 		"stop": func(s *seat) error { return s.h.Nodes[0].Terminate() },
