@@ -1,6 +1,7 @@
 package commit_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -9,7 +10,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
@@ -26,6 +26,23 @@ func (b pushedBodies) Distribute(
 	ctx context.Context, g cluster.GroupID, id cluster.BodyID, data []byte, peers []cluster.NodeID,
 ) *body.Spread {
 	return b.sender.Distribute(ctx, g, id, data, peers)
+}
+
+// testPeers is a node of a network in which calls to all unknown nodes hang.
+type testPeers struct {
+	self     cluster.NodeID
+	handlers map[cluster.NodeID]map[cluster.Method]cluster.Handler
+}
+
+func (p testPeers) Self() cluster.NodeID                       { return p.self }
+func (p testPeers) Handle(m cluster.Method, h cluster.Handler) { p.handlers[p.self][m] = h }
+
+func (p testPeers) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, req ...[]byte) ([]byte, error) {
+	if handler := p.handlers[to][m]; handler != nil {
+		return handler(ctx, p.self, bytes.Join(req, nil))
+	}
+	<-ctx.Done()
+	return nil, ctx.Err()
 }
 
 // emptyState refers to no body.
@@ -62,18 +79,12 @@ func openPeerStore(t *testing.T, peers cluster.Peers) *body.Store {
 // One of three voters is silent, and the link of its successor is full.
 func TestLargeMessageWaitsForNoJoiningNode(t *testing.T) {
 	self, working, silent, joining := cluster.NodeID{1}, cluster.NodeID{2}, cluster.NodeID{3}, cluster.NodeID{4}
-	net := grouptest.NewMemoryNet()
-	openPeerStore(t, net.Node(working))
-	for _, id := range []cluster.NodeID{silent, joining} {
-		net.Node(id).Handle(cluster.MethodBodyPiece, func(ctx context.Context, _ cluster.NodeID, _ []byte) ([]byte, error) {
-			<-ctx.Done()
-			return nil, ctx.Err()
-		})
-	}
+	handlers := map[cluster.NodeID]map[cluster.Method]cluster.Handler{self: {}, working: {}}
+	openPeerStore(t, testPeers{working, handlers})
 	s := storetest.New(t)
 	writer := commit.New(commit.Config{
 		Groups: s, Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState, Now: s.Now,
-		Bodies:  pushedBodies{s.Bodies, openPeerStore(t, net.Node(self))},
+		Bodies:  pushedBodies{s.Bodies, openPeerStore(t, testPeers{self, handlers})},
 		Members: func(cluster.GroupID) []cluster.NodeID { return []cluster.NodeID{working, silent, joining} },
 		Voters: func(cluster.GroupID) cluster.Voters {
 			return cluster.Voters{Others: []cluster.NodeID{working, silent}, HasSelf: true}
