@@ -124,7 +124,7 @@ func (c *clusterRecoverCmd) compareAndRecover(e *env, r *offline.Recovery) error
 	}
 
 	forecast := offline.ForecastRecovery(self, all)
-	if err := c.confirmRecovery(e, r, mine, forecast); err != nil {
+	if err := c.confirmRecovery(e, r, self, forecast); err != nil {
 		return err
 	}
 	if err := r.Begin(forecast, server.FeatureLevel); err != nil {
@@ -153,23 +153,24 @@ func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
 }
 
 // confirmRecovery runs the checks and confirmations required before any data is changed.
-func (c *clusterRecoverCmd) confirmRecovery(e *env, r *offline.Recovery, mine survivorReport, f offline.Forecast) error {
+func (c *clusterRecoverCmd) confirmRecovery(e *env, r *offline.Recovery, self *offline.Survivor, f offline.Forecast) error {
 	if len(f.Empty) > 0 {
 		return exit.Errorf(exit.NotAllowed,
 			"this node holds no state of group %d: recover from another survivor, or from a backup", f.Empty[0])
 	}
-	if err := checkNoOtherMember(e.ctx, r.Was); err != nil {
+	excluded := self.ListExcluded(r.Others)
+	if err := checkNoOtherMember(e.ctx, r.Was, excluded); err != nil {
 		return err
 	}
-	if err := c.checkRemainders(mine.Name, f.Remainders); err != nil {
+	if err := c.checkRemainders(self.Name, f.Remainders); err != nil {
 		return err
 	}
 	printPossibleLoss(e, f)
-	printExcludedNodes(e, mine, r.Others)
+	printExcludedNodes(e, excluded, r.Others)
 	if slices.Contains(c.AcceptRisk, riskLoseMail) {
 		return nil
 	}
-	return askForNodeNames(e, mine)
+	return askForNodeNames(e, self.Name, excluded)
 }
 
 // checkRemainders returns an error unless the operator has given up what only other survivors hold.
@@ -216,12 +217,12 @@ func printPossibleLoss(e *env, f offline.Forecast) {
 }
 
 // printExcludedNodes lists the other nodes, and marks those that are missing from the comparison.
-func printExcludedNodes(e *env, mine survivorReport, others []*offline.Survivor) {
-	if len(mine.Others) == 0 {
+func printExcludedNodes(e *env, excluded []offline.Peer, others []*offline.Survivor) {
+	if len(excluded) == 0 {
 		return
 	}
 	fmt.Fprintln(e.stderr, "These nodes will be excluded permanently:")
-	for _, o := range mine.Others {
+	for _, o := range excluded {
 		compared := ""
 		if !slices.ContainsFunc(others, func(h *offline.Survivor) bool { return h.Name == o.Name }) {
 			compared = "   not compared: if its disk survives, run `altmail cluster recover --dry-run --json` there first"
@@ -236,17 +237,17 @@ func printExcludedNodes(e *env, mine survivorReport, others []*offline.Survivor)
 
 // askForNodeNames returns an error unless the operator types the names of the other nodes, or this
 // node's name if there is no other.
-func askForNodeNames(e *env, mine survivorReport) error {
+func askForNodeNames(e *env, self string, excluded []offline.Peer) error {
 	var names []string
-	for _, o := range mine.Others {
+	for _, o := range excluded {
 		names = append(names, o.Name)
 	}
 	if len(names) == 0 {
-		names = []string{mine.Name}
+		names = []string{self}
 	}
-	want := strings.Join(names, " ")
+	want := strings.Join(slices.Compact(names), " ")
 	fmt.Fprintf(e.stderr, "To continue, type the names of the excluded nodes (%s): ", want)
-	if len(mine.Others) == 0 {
+	if len(excluded) == 0 {
 		fmt.Fprintf(e.stderr, "none; type this node's\n")
 	}
 	line, err := bufio.NewReader(io.LimitReader(e.stdin, 4096)).ReadString('\n')
@@ -261,32 +262,34 @@ func askForNodeNames(e *env, mine survivorReport) error {
 
 // checkNoOtherMember makes sure that no other member runs, and that nobody has recovered this
 // cluster already.
-func checkNoOtherMember(ctx context.Context, was member.Identity) error {
+func checkNoOtherMember(ctx context.Context, was member.Identity, excluded []offline.Peer) error {
 	ca, err := pki.ParseCACert(was.CA)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	found := make([]string, len(was.Peers))
-	var wg sync.WaitGroup
-	for i, n := range was.Peers {
-		if n.ID == was.Node {
-			continue
-		}
-		var first sync.Once
+	peers := slices.Clone(excluded)
+	for _, n := range was.Peers {
 		for _, addr := range was.ListAddresses(n) {
-			wg.Go(func() {
-				// No answer is the expected result.
-				if id, err := transport.Who(ctx, addr, ca); err == nil {
-					first.Do(func() { found[i] = id })
-				}
-			})
+			if n.ID != was.Node && addr != n.Address { // its last good address, which needs no resolver
+				peers = append(peers, offline.Peer{Name: n.Name, Address: addr})
+			}
 		}
+	}
+	found := make([]string, len(peers))
+	var wg sync.WaitGroup
+	for i, n := range peers {
+		wg.Go(func() {
+			// No answer is the expected result.
+			if id, err := transport.Who(ctx, n.Address, ca); err == nil {
+				found[i] = id
+			}
+		})
 	}
 	wg.Wait()
 	for i, id := range found {
-		n := was.Peers[i]
+		n := peers[i]
 		switch {
 		case id == was.Cluster:
 			return exit.Errorf(exit.NotAllowed, "%s runs (%s): if it and this node are a majority, "+

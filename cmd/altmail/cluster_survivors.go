@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -22,14 +21,9 @@ type survivorReport struct {
 	Node    cluster.NodeID        `json:"node"`
 	Name    string                `json:"name"`
 	Groups  []offline.GroupReport `json:"groups"`
-	Others  []otherNode           `json:"others"`
+	Others  []offline.Peer        `json:"others"`
 	// Bundle lists the bodies, and carries the newest changes. Version 0.2.0 writes none.
 	Bundle []byte `json:"bundle,omitempty"`
-}
-
-type otherNode struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
 }
 
 // describeSurvivor returns the report about this node, and the node as a survivor.
@@ -43,26 +37,20 @@ func describeSurvivor(r *offline.Recovery) (survivorReport, *offline.Survivor, e
 		Node:    r.Was.Node,
 		Name:    r.Was.Name,
 		Bundle:  bundle.Bytes(),
-		Others:  []otherNode{},
 	}
-	for _, n := range r.Was.Peers {
-		if n.ID != r.Was.Node {
-			mine.Others = append(mine.Others, otherNode{n.Name, n.Address})
-		}
-	}
-	slices.SortFunc(mine.Others, func(a, b otherNode) int { return cmp.Compare(a.Name, b.Name) })
 	self, err := openReport(r, mine)
 	if err != nil {
 		return survivorReport{}, nil, err
 	}
 	mine.Groups = self.ListGroups()
+	mine.Others = self.ListExcluded(nil)
 	return mine, self, nil
 }
 
 // openReport returns the survivor that a report describes.
 func openReport(r *offline.Recovery, report survivorReport) (*offline.Survivor, error) {
 	if report.Bundle == nil || report.Cluster != r.Was.Cluster {
-		return offline.NewSurvivor(report.Cluster, report.Node, report.Name, report.Groups), nil
+		return offline.NewSurvivor(report.Cluster, report.Node, report.Name, report.Others, report.Groups), nil
 	}
 	return offline.ReadSurvivor(r.Ring, func() (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(report.Bundle)), nil

@@ -76,3 +76,43 @@ func TestRecoverMergesSurvivors(t *testing.T) {
 		recovered.Stop()
 	}
 }
+
+// TestRecoverExcludesLaterMembers recovers from a node that has missed two joins. Only the other survivor
+// knows of node4, which must be fenced too.
+func TestRecoverExcludesLaterMembers(t *testing.T) {
+	slowtest.SkipUnlessEnabled(t)
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.must(d.Start(3))
+	stale := d.Info.Nodes[2]
+	o.kill(d, stale)
+	for _, name := range []string{"node4", "node5"} {
+		waittest.Until(t, patience, "the nodes make no token", func() bool {
+			_, code := o.typed("", "cluster", "invite", "--config", d.Info.Nodes[0].Config)
+			return code == exit.Done
+		})
+		n, err := d.Configure(name)
+		o.must(err)
+		o.must(d.AddNode(len(d.Info.Nodes), n))
+		d.Info.Nodes = append(d.Info.Nodes, n)
+		waittest.Until(t, patience, name+" does not serve", func() bool {
+			said, _ := o.typed("", "cluster", "status", "--config", n.Config)
+			return strings.Contains(said, "Mail is served.")
+		})
+	}
+	unknown, newest := d.Info.Nodes[3], d.Info.Nodes[4]
+	o.kill(d, d.Info.Nodes[0], d.Info.Nodes[1], newest)
+	report := filepath.Join(t.TempDir(), "report")
+	o.must(os.WriteFile(report, []byte(o.ok("cluster", "recover", "--dry-run", "--json", "--config", newest.Config)), 0o600))
+	expectRefusal := func(want string) {
+		t.Helper()
+		said, code := o.typed("node1 node2\n", "cluster", "recover", "--compare", report, "--config", stale.Config)
+		if code != exit.NotAllowed || !strings.Contains(said, want) {
+			t.Fatalf("exit code %d, want a refusal with %q:\n%s", code, want, said)
+		}
+	}
+	expectRefusal("node4 runs")
+	o.kill(d, unknown)
+	expectRefusal("(node1 node2 node4 node5)")
+}

@@ -35,7 +35,7 @@ const (
 const MaxFrame = 128 << 20
 
 // ErrStream means that a stream is not what it should be, or ended too early.
-var ErrStream = errors.New("the backup connection failed")
+var ErrStream = errors.New("the transfer failed")
 
 // RemoteError is an error reported by the node.
 type RemoteError struct{ Text string }

@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"cmp"
 	"crypto/hkdf"
 	"crypto/sha256"
 	"encoding/binary"
@@ -48,9 +49,31 @@ type Survivor struct {
 	NewestRoot keyring.Epoch `json:"newest_root"`
 	// Removed means that it has left or was evicted, so that it can only give data to another survivor.
 	Removed bool `json:"removed,omitempty"`
+	// Members are the nodes of the cluster as far as it knows.
+	Members []Peer `json:"members,omitempty"`
 
 	replicas []*replica
 	open     func() (io.ReadCloser, error) // opens its bundle; nil if there is none
+}
+
+// Peer is a node's name and the address of its cluster port.
+type Peer struct {
+	Name    string `json:"name"`
+	Address string `json:"address"`
+}
+
+// ListExcluded returns, sorted, the nodes besides s that any survivor knows. A stale survivor has
+// missed those that joined later, and they too could continue the former cluster.
+func (s *Survivor) ListExcluded(others []*Survivor) []Peer {
+	peers := append([]Peer{}, s.Members...)
+	for _, other := range others {
+		peers = append(peers, other.Members...)
+	}
+	peers = slices.DeleteFunc(peers, func(p Peer) bool { return p.Name == s.Name })
+	slices.SortFunc(peers, func(a, b Peer) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Address, b.Address))
+	})
+	return slices.Compact(peers)
 }
 
 // replica is a survivor's copy of one group.
@@ -94,8 +117,8 @@ func (s bodySet) subtract(other bodySet) (rest bodySet) {
 }
 
 // NewSurvivor returns a survivor without a bundle, as version 0.2.0 reports it. It may hold any body.
-func NewSurvivor(clusterID string, node cluster.NodeID, name string, groups []GroupReport) *Survivor {
-	s := &Survivor{Cluster: clusterID, Node: node, Name: name}
+func NewSurvivor(clusterID string, node cluster.NodeID, name string, members []Peer, groups []GroupReport) *Survivor {
+	s := &Survivor{Cluster: clusterID, Node: node, Name: name, Members: members}
 	for _, g := range groups {
 		s.replicas = append(s.replicas, &replica{GroupReport: g})
 	}
@@ -237,7 +260,7 @@ func readFrames(plain io.Reader, visit frameVisitor) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("the file is incomplete or damaged (%w)", err)
+			return fmt.Errorf("the file is incomplete or damaged; copy it again (%w)", err)
 		}
 		if (kind == frameState || kind == frameDigest) && len(payload) != 16 {
 			return errBundle

@@ -14,8 +14,9 @@ import (
 
 func buildSampleFrames(t testing.TB) []byte {
 	b := new(bytes.Buffer)
+	s := Survivor{Cluster: "ab.1", Node: cluster.NodeID{1}, Name: "a", Root: 1, NewestRoot: 2, Members: []Peer{{"a", "192.0.2.1:7190"}}}
 	err := errors.Join(
-		writeJSONFrame(b, frameNode, Survivor{Cluster: "ab.1", Node: cluster.NodeID{1}, Name: "a", Root: 1, NewestRoot: 2}),
+		writeJSONFrame(b, frameNode, s),
 		writeJSONFrame(b, frameGroup, GroupReport{Group: 1, Applied: 4, Index: 5, Term: 2}),
 		wire.Write(b, frameState, []byte{7: 4, 15: 2}),
 		wire.Write(b, frameRows, []byte("block")),

@@ -46,6 +46,9 @@ func (r *Recovery) Export(out io.Writer, recipient *Survivor) (err error) {
 	for epoch := range r.Ring.Roots() {
 		self.NewestRoot = max(self.NewestRoot, epoch)
 	}
+	for _, n := range r.Was.Peers {
+		self.Members = append(self.Members, Peer{n.Name, n.Address})
+	}
 	if err := writeJSONFrame(sealed, frameNode, self); err != nil {
 		return err
 	}

@@ -166,7 +166,7 @@ func TestChooseSurvivor(t *testing.T) {
 		},
 	} {
 		for _, p := range pairs {
-			all := []*Survivor{NewSurvivor("", cluster.NodeID{1}, "a", p[0]), NewSurvivor("", cluster.NodeID{2}, "b", p[1])}
+			all := []*Survivor{NewSurvivor("", cluster.NodeID{1}, "a", nil, p[0]), NewSurvivor("", cluster.NodeID{2}, "b", nil, p[1])}
 			if got := ChooseSurvivor(all).Name; got != want {
 				t.Errorf("%+v: %s is chosen", p, got)
 			}
@@ -195,7 +195,7 @@ func TestForkIsNotMerged(t *testing.T) {
 
 // The operator must not be sent for an export that changes nothing.
 func TestExportIsAskedOnlyIfItHelps(t *testing.T) {
-	base := NewSurvivor("", cluster.NodeID{1}, "a", []GroupReport{{Applied: 5, Index: 5, Term: 1}})
+	base := NewSurvivor("", cluster.NodeID{1}, "a", nil, []GroupReport{{Applied: 5, Index: 5, Term: 1}})
 	base.NewestRoot = 1
 	base.open = func() (io.ReadCloser, error) { return nil, errBundle }
 	for _, c := range []struct {
@@ -203,7 +203,7 @@ func TestExportIsAskedOnlyIfItHelps(t *testing.T) {
 		index         uint64
 		isUnmergeable bool
 	}{{1, 9, false}, {2, 9, true}, {1, 4, true}} {
-		other := NewSurvivor("", cluster.NodeID{2}, "b", []GroupReport{{Index: c.index, Term: 2}})
+		other := NewSurvivor("", cluster.NodeID{2}, "b", nil, []GroupReport{{Index: c.index, Term: 2}})
 		other.Root = c.root
 		got := ForecastRecovery(base, []*Survivor{base, other}).Remainders
 		if len(got) != 1 || got[0].IsUnmergeable != c.isUnmergeable {
