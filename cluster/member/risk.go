@@ -143,7 +143,7 @@ func (m *Manager) awaitSuccessors(ctx context.Context) (survey, error) {
 		}
 		names := strings.Join(slices.Sorted(maps.Keys(successors)), ", ")
 		if time.Since(heard) >= successorSilence {
-			return survey{}, fmt.Errorf("%w: this node stays, because its successor does not answer (%s). "+
+			return survey{}, fmt.Errorf("%w: this node stays, because a node that should take over its vote does not answer (%s). "+
 				"Start that node, or if it is lost: altmail cluster evict NODE", cluster.ErrRefused, names)
 		}
 		wait := LeaveWaiting.New("", "waiting for %s to answer and hold all mail before it leaves; "+

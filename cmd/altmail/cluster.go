@@ -244,11 +244,23 @@ func (c *clusterLeaveCmd) Run(e *env, a adminClient) error {
 	stopProgress()
 	progress.Wait()
 	if err != nil {
-		return err
+		return explainBrokenLeave(e.ctx, err)
 	}
 	fmt.Fprintln(c.textOutput(e), "this node has left the cluster; its data directory can be wiped")
 	printOutlook(c.textOutput(e), r.Outlook)
 	return c.printResult(e, r, nil)
+}
+
+// explainBrokenLeave adds the next step to the error of a leave whose outcome is unknown.
+func explainBrokenLeave(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() != nil:
+		return errors.New("interrupted; keep this node's data. It stays in the cluster, " +
+			"unless altmail cluster status says that it has begun to leave")
+	case exit.Code(err) == exit.Unavailable:
+		return fmt.Errorf("%w\nkeep this node's data; start the node if it has stopped, and run the command again", err)
+	}
+	return err
 }
 
 // showLeaveProgress prints what a leave waits for, until ctx ends.

@@ -77,12 +77,16 @@ func cmdSubmit(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Setenv("ID", strings.Fields(id)[0])
 }
 
-// cmdPrints repeats a command until it succeeds with matching output.
+// cmdPrints repeats a command until it succeeds with matching output. With -partly, it must exit with 3.
 func cmdPrints(ts *testscript.TestScript, neg bool, args []string) {
+	code := exit.Done
+	if len(args) > 0 && args[0] == "-partly" {
+		code, args = exit.Partly, args[1:]
+	}
 	if neg || len(args) < 2 {
-		ts.Fatalf("usage: prints PATTERN args...")
+		ts.Fatalf("usage: prints [-partly] PATTERN args...")
 	}
 	want := regexp.MustCompile("(?m)" + args[0])
-	poll(ts, func() bool { return altmail(ts, args[1:]) == exit.Done && want.MatchString(ts.ReadFile("stdout")) },
+	poll(ts, func() bool { return altmail(ts, args[1:]) == code && want.MatchString(ts.ReadFile("stdout")) },
 		func() { ts.Fatalf("no match for %q after %s", args[0], patience) })
 }
