@@ -55,9 +55,9 @@ type Kind struct {
 	// ComparesNodes is set if the condition results from the reports of several nodes. Its absence
 	// proves nothing while a node is down.
 	ComparesNodes bool
-	// AccompaniesJoin is set if every node has the condition while it joins. It is not mailed as long as
-	// that node's copy advances.
-	AccompaniesJoin bool
+	// AccompaniesCopy is set if a node has the condition while it copies mail. It is not mailed as long as
+	// a join advances, or a voter will soon have caught up.
+	AccompaniesCopy bool
 }
 
 // kinds is written only while packages are initialized.

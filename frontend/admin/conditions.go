@@ -41,7 +41,7 @@ var (
 		Meaning:  "A node does not hold all mail yet. The status shows the progress of its copy.",
 		Remedy:   "If that stalls, read `journalctl -u altmail` on that node.",
 
-		AccompaniesJoin: true,
+		AccompaniesCopy: true,
 	})
 	replicaMissing = condition.Define(condition.Kind{
 		Code:     "replica_missing",
@@ -55,7 +55,7 @@ var (
 		Meaning:  "A node is not a voter of some groups yet.",
 		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
 
-		AccompaniesJoin: true,
+		AccompaniesCopy: true,
 	})
 	replicaBehind = condition.Define(condition.Kind{
 		Code:     "replica_behind",
@@ -63,7 +63,7 @@ var (
 		Meaning:  "A node is far behind the leader of some groups.",
 		Remedy:   "If that lasts, read `journalctl -u altmail` on that node.",
 
-		AccompaniesJoin: true,
+		AccompaniesCopy: true,
 	})
 	leaderMissing = condition.Define(condition.Kind{
 		Code:     "leader_missing",

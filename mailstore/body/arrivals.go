@@ -63,6 +63,9 @@ func (g *group) storePiece(ctx context.Context, from cluster.NodeID, p piece) by
 		return stDurable
 	}
 	whole, state := arriving.addPiece(from, p)
+	if state == stPartial && g.back.isQueued(p.id) {
+		g.s.stats.pulledBytes.Add(uint64(len(p.data))) // the push does the backfill's work, whose rate the status shows
+	}
 	if whole == nil {
 		return state
 	}

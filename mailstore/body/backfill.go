@@ -79,6 +79,13 @@ func (b *backfill) restartScan() {
 
 func (b *backfill) len() int { return int(b.n.Load()) }
 
+// isQueued reports whether a body is known to be missing.
+func (b *backfill) isQueued(id cluster.BodyID) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.missing[id] != nil
+}
+
 // add queues bodies that are not queued yet; called without group.mu. A member below
 // index cannot prove them gone (R8). For a body that the state references, index is
 // this node's applied index.

@@ -60,6 +60,9 @@ func TestLargeBodyOnANarrowLink(t *testing.T) {
 		if pieces != 2*(128+6) || pulls != 0 {
 			t.Errorf("%d pieces and %d pulls", pieces, pulls)
 		}
+		if got := n[1].Stats().PulledBytes; got < 64*pieceSize || got > 128*pieceSize {
+			t.Errorf("the node that lacked the body has counted %d bytes as progress", got)
+		}
 	})
 }
 

@@ -216,7 +216,7 @@ func (m *Mailer) observe(now time.Time, status Status, lines map[string]line, kn
 		}
 	}
 	for key, l := range lines {
-		if known.isNews(key, l) && !status.isPartOfJoin(l) {
+		if known.isNews(key, l) && !status.isPartOfCopy(l) {
 			carry(present, m.present, key)
 		}
 	}

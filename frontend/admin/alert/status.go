@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"altmail.se/altmail/cluster"
@@ -19,7 +20,7 @@ type Status struct {
 	Leader     string                // of the directory, or empty
 	Up, Down   []string              // names of nodes
 	Uncoded    []string              // those of Up that run version 0.1.0
-	Joining    []string              // those of Up that lack a vote, and whose copy has advanced within a minute
+	Copying    []string              // those of Up that copy mail, and need no help with it
 	Conditions []condition.Condition // without notes
 	Stuck      bool                  // the directory cannot commit
 }
@@ -54,9 +55,8 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 		if n.Usage == nil {
 			s.Uncoded = append(s.Uncoded, n.Name)
 		}
-		advances := func(p *adminpb.CopyProgress) bool { return p.BytesPerSecond > 0 }
-		if int(n.VoterIn) < len(r.Groups) && slices.ContainsFunc(n.Copies, advances) {
-			s.Joining = append(s.Joining, n.Name)
+		if isCopyOnTrack(n, len(r.Groups)) {
+			s.Copying = append(s.Copying, n.Name)
 		}
 		leaders += n.Leads
 	}
@@ -68,6 +68,20 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 		}
 	}
 	return s
+}
+
+// catchUpTime is how far a voter's copy may be from its end. A few large messages put a node with a
+// narrow link that far behind.
+const catchUpTime = 5 * time.Minute
+
+// isCopyOnTrack reports whether a node's copy has advanced within a minute. That of a node that votes in
+// all groups must also end soon, because the cluster counts on it.
+func isCopyOnTrack(n *adminpb.NodeStatus, groups int) bool {
+	return slices.ContainsFunc(n.Copies, func(p *adminpb.CopyProgress) bool {
+		left := time.Duration(p.SecondsLeft) * time.Second
+		endsSoon := left > 0 && left <= catchUpTime
+		return p.BytesPerSecond > 0 && (int(n.VoterIn) < groups || endsSoon)
+	})
 }
 
 // IsOwnFailure reports whether a condition says that the job JobName fails or hangs.
@@ -85,9 +99,9 @@ func (s Status) isFirst() bool {
 	return slices.Contains(s.Up, s.Self) && !slices.ContainsFunc(s.Up, goesBefore)
 }
 
-// isPartOfJoin reports whether a line only says that a node is still joining, which needs no operator.
-func (s Status) isPartOfJoin(l line) bool {
-	return condition.FindKind(l.Code).AccompaniesJoin && slices.Contains(s.Joining, l.Node)
+// isPartOfCopy reports whether a line only says that a node is still copying, which needs no operator.
+func (s Status) isPartOfCopy(l line) bool {
+	return condition.FindKind(l.Code).AccompaniesCopy && slices.Contains(s.Copying, l.Node)
 }
 
 // hidesLine reports whether a line may be absent only because a node is down, or because a part of
