@@ -288,6 +288,7 @@ func (c *backupPullCmd) Run(e *env) error {
 		Storage: st,
 		Nodes:   cred.Nodes,
 		CA:      ca,
+		Secret:  cred.Key,
 		Log:     log,
 		Logs:    c.Logs,
 		Dial: func(ctx context.Context, addr string) (pull.Conn, error) {

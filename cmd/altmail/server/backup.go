@@ -9,7 +9,6 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/mailstore/audit"
-	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/source"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -36,7 +35,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 		FindBody: n.states.FindBody,
 		Complete: n.bodies.Complete,
 		Entries:  n.node.Entries,
-		Members: func() repo.Members {
+		Members: func() wire.Members {
 			return locateMembers(n.local.Identity().Peers, n.currentConfig().Provider.Host())
 		},
 		Directory: dir,
@@ -63,7 +62,7 @@ func (n *Node) backupGuest() *transport.Guest {
 }
 
 // locateMembers returns the addresses at which a backup host finds the nodes. mailHost may be empty.
-func locateMembers(nodes []member.Node, mailHost string) (m repo.Members) {
+func locateMembers(nodes []member.Node, mailHost string) (m wire.Members) {
 	for _, node := range nodes {
 		m.Nodes = append(m.Nodes, node.Address)
 		if _, port, err := net.SplitHostPort(node.Address); err == nil && mailHost != "" {

@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/pull"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/source"
+	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -58,7 +59,7 @@ type kit struct {
 	// of is the time that is restored; zero: now.
 	of time.Time
 	// members is what the node says of its cluster.
-	members repo.Members
+	members wire.Members
 }
 
 // late is a group whose state catches up when it is waited for.
@@ -124,7 +125,7 @@ func newKit(t testing.TB) *kit {
 		Entries: func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error {
 			return k.Solo(g).Entries(ctx, from, to, fn)
 		},
-		Members: func() repo.Members { return k.members },
+		Members: func() wire.Members { return k.members },
 		Audit: func(context.Context, string, bool) error {
 			if k.audit != nil {
 				k.audit()
@@ -210,7 +211,7 @@ func (k *kit) pull(st repo.Storage) (*pull.Result, error) {
 
 func (k *kit) pullWith(st repo.Storage, change func(*pull.Options)) (*pull.Result, error) {
 	o := pull.Options{
-		Storage: st, Dial: k.dial, Nodes: []string{k.addr}, CA: k.ca, OnProgress: func(pull.Progress) {},
+		Storage: st, Dial: k.dial, Nodes: []string{k.addr}, CA: k.ca, Secret: []byte("key"), OnProgress: func(pull.Progress) {},
 		Log: slog.New(slog.DiscardHandler), Attempts: 1, Pause: time.Millisecond,
 	}
 	change(&o)

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/mailstore/backup/pull"
 	"altmail.se/altmail/mailstore/backup/repo"
+	"altmail.se/altmail/mailstore/backup/wire"
 )
 
 // The credential names only the first host, and the pulls go on while all hosts are replaced.
@@ -34,7 +35,7 @@ func TestPullFollowsMembers(t *testing.T) {
 		{"that node is remembered", []string{"e"}, []string{"e"}, nil, nil},
 	} {
 		k.deliver(100, anna)
-		k.members = repo.Members{Nodes: step.members, MailHost: []string{"mail"}}
+		k.members = wire.Members{Nodes: step.members, MailHost: []string{"mail"}}
 		_, err := k.pullWith(st, func(o *pull.Options) {
 			if step.from != nil {
 				o.Nodes, o.Chosen = step.from, true
@@ -49,8 +50,5 @@ func TestPullFollowsMembers(t *testing.T) {
 		if !errors.Is(err, step.want) {
 			t.Fatalf("%s: the error is %v, want %v", step.name, err, step.want)
 		}
-	}
-	if other, err := repo.FindMembers(t.Context(), st, [32]byte{1}); err != nil || len(other.Nodes) > 0 {
-		t.Errorf("the members under another CA are %v; error %v", other, err)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore/backup/grant"
-	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/wire"
 )
 
@@ -22,7 +21,7 @@ func (p *puller) findNodes(ctx context.Context) ([]nodeStatus, error) {
 	if p.o.Chosen {
 		return p.askNodes(ctx, p.o.Nodes), nil
 	}
-	last, err := repo.FindMembers(ctx, p.o.Storage, p.o.CA)
+	last, err := p.members.findMembers(ctx, p.o.Storage)
 	if err != nil {
 		return nil, err
 	}

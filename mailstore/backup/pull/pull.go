@@ -38,7 +38,9 @@ type Options struct {
 	// in between can be restored.
 	Logs bool
 	// CA is the fingerprint of the CA that the snapshot must be signed under.
-	CA         [32]byte
+	CA [32]byte
+	// Secret is the private key of the credential. The members in each snapshot are sealed under it.
+	Secret     []byte
 	OnProgress func(Progress)
 	Log        *slog.Logger
 	// Attempts is the number of consecutive failures without progress that end the pull.
@@ -82,6 +84,8 @@ type puller struct {
 	since *repo.Snapshot // the snapshot after which logs are fetched, or nil
 	res   Result
 
+	members membersKey
+
 	mu    sync.Mutex
 	conns []Conn
 
@@ -101,6 +105,10 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 		return nil, err
 	}
 	p := &puller{o: o, lacked: map[string]int{}}
+	p.members, err = deriveMembersKey(o.Secret)
+	if err != nil {
+		return nil, err
+	}
 	defer func() {
 		for _, n := range p.nodes {
 			n.close()
@@ -153,6 +161,10 @@ func (p *puller) pullSnapshot(ctx context.Context) (*Result, error) {
 	p.res.Moved = p.bytesTransferred()
 	p.res.Unavailable = len(s.unavailable)
 	snap := s.buildSnapshot()
+	snap.Members, err = p.members.sealMembers(s.fin.Members)
+	if err != nil {
+		return nil, err
+	}
 	if pki.Fingerprint(snap.CACert) != p.o.CA {
 		return nil, fmt.Errorf("%w: the snapshot's CA is not the one in the credential", repo.ErrSignature)
 	}

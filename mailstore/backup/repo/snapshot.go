@@ -31,8 +31,6 @@ type Core struct {
 	// Audit is the head of the audit log, kept here where the cluster can not
 	// change it.
 	Audit string `json:"audit,omitempty"`
-	// Members is where the next pull looks for the cluster.
-	Members Members `json:"members,omitzero"`
 }
 
 // Group is one group's state at one index.
@@ -66,6 +64,8 @@ type Snapshot struct {
 	New   int64 `json:"new"`
 	// Since is the snapshot that the logs in Parts follow, or nil if there are none.
 	Since *ID `json:"since,omitempty"`
+	// Members is where the next pull looks for the cluster. It is sealed to the credential of this pull.
+	Members []byte `json:"members,omitempty"`
 
 	Core Core `json:"-"`
 	// ID is the SHA-256 of the file; Name is the file's.

@@ -18,7 +18,6 @@ import (
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/grant"
-	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/rowseal"
@@ -82,7 +81,7 @@ type Config struct {
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error
 	// Members returns where the nodes are now.
-	Members func() repo.Members
+	Members func() wire.Members
 	// Directory holds the grants.
 	Directory *directory.Machine
 	// Audit, if set, records that the holder of a grant begins or continues a pull.

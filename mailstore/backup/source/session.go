@@ -446,6 +446,7 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 		Signature: repo.Sign(key, b),
 		NodeCert:  cert,
 		CACert:    s.c.CACert,
+		Members:   s.c.Members(),
 	})
 }
 
@@ -457,7 +458,6 @@ func (s *Server) buildCore(x *session) (*repo.Core, error) {
 		Node:    s.c.Node.String(),
 		Name:    s.c.Name,
 		Time:    x.pinned.UnixMilli(),
-		Members: s.c.Members(),
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()

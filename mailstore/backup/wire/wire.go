@@ -134,4 +134,14 @@ type Finished struct {
 	Signature []byte `json:"signature"`
 	NodeCert  []byte `json:"node_cert"`
 	CACert    []byte `json:"ca_cert"`
+	// Members is not signed, and not stored as it is: a backup must not reveal the nodes (H17).
+	Members Members `json:"members,omitzero"`
+}
+
+// Members says where the cluster ports of a cluster are.
+type Members struct {
+	// Nodes has the address of each member.
+	Nodes []string `json:"nodes,omitempty"`
+	// MailHost has the name of the mail host with each port in use. That name outlasts the nodes.
+	MailHost []string `json:"mail_host,omitempty"`
 }
