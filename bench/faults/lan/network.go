@@ -71,14 +71,27 @@ type Network struct {
 // Stats counts packets since the Network was opened.
 type Stats struct{ Passed, Dropped int64 }
 
-// Open makes a network with the machine itself as its first host. It needs
-// root and /dev/net/tun.
+// Open makes a network with the machine itself as its first host, in a /24 of 10/8 that the machine
+// does not use. It needs root and /dev/net/tun.
 func Open(seed uint64, log *slog.Logger) (*Network, error) {
-	prefix, err := freePrefix(rand.New(rand.NewPCG(seed, uint64(os.Getpid()))))
+	taken, err := localPrefixes()
 	if err != nil {
 		return nil, err
 	}
-	return openWithPrefix(prefix, seed, log)
+	r := rand.New(rand.NewPCG(seed, uint64(os.Getpid())))
+	for range 1000 {
+		prefix := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(64 + r.IntN(128)), byte(r.IntN(256)), 0}), 24)
+		if slices.ContainsFunc(taken, prefix.Overlaps) {
+			continue
+		}
+		// Another network may have taken the prefix since the list was read. The device is named
+		// after the prefix, so the kernel gives it to only one of them.
+		n, err := openWithPrefix(prefix, seed, log)
+		if !errors.Is(err, unix.EBUSY) {
+			return n, err
+		}
+	}
+	return nil, errors.New("no free network in 10/8")
 }
 
 // OpenPublic is Open with addresses that altmail takes for public ones. They are for documentation
@@ -102,25 +115,6 @@ func openWithPrefix(prefix netip.Prefix, seed uint64, log *slog.Logger) (*Networ
 		return nil, errors.Join(err, n.Close())
 	}
 	return n, nil
-}
-
-// freePrefix finds a /24 in 10/8 that no interface of the machine is in.
-func freePrefix(r *rand.Rand) (netip.Prefix, error) {
-	taken, err := localPrefixes()
-	if err != nil {
-		return netip.Prefix{}, err
-	}
-	for range 1000 {
-		p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(64 + r.IntN(128)), byte(r.IntN(256)), 0}), 24)
-		free := true
-		for _, t := range taken {
-			free = free && !t.Overlaps(p)
-		}
-		if free {
-			return p, nil
-		}
-	}
-	return netip.Prefix{}, errors.New("no free network in 10/8")
 }
 
 // ListAddrs returns the addresses of all present and future hosts.

@@ -244,6 +244,23 @@ func BenchmarkThroughput(b *testing.B) {
 	}
 }
 
+// A network that another test is opening has its device, but no address yet.
+func TestOpenBesideUnfinishedNetwork(t *testing.T) {
+	first := need(t)
+	err := controlInterface(first.Here().dev, func(fd int, ifr *unix.Ifreq) error {
+		if err := ifr.SetInet4Addr(net.IPv4zero.To4()); err != nil {
+			return err
+		}
+		return unix.IoctlIfreq(fd, unix.SIOCSIFADDR, ifr) // removes the address
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if second := need(t); second.prefix == first.prefix {
+		t.Errorf("both networks have %s", first.prefix)
+	}
+}
+
 // A route to public addresses would cut the machine off from real hosts that have them.
 func TestPublicNetworkNeedsOwnNamespace(t *testing.T) {
 	need(t) // the machine now has another network
