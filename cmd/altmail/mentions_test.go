@@ -22,7 +22,9 @@ import (
 var mention = regexp.MustCompile(`\baltmail((?: (?:[\w%@=/$*{}\[\]-]|[.:]\w)+)+)`)
 
 // formatLabels look like commands, but are parts of stored formats.
-var formatLabels = []string{"altmail audit 1", "altmail backup objects 1", "altmail backup snapshot 1"}
+var formatLabels = []string{
+	"altmail audit 1", "altmail backup members 1", "altmail backup objects 1", "altmail backup snapshot 1",
+}
 
 // findCommand returns the command that the first words name, and the other words.
 func findCommand(n *kong.Node, words []string) (*kong.Node, []string) {
