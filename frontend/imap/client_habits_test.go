@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -110,5 +111,46 @@ func TestUIDValidityStays(t *testing.T) {
 		if got := c.ok("STATUS box (UIDNEXT)"); !strings.Contains(strings.Join(got, ""), "UIDNEXT 1)") {
 			t.Error(got)
 		}
+	}
+}
+
+// TestMbsyncGetsFlagUpdatesWithoutUID changes a message that is newer than all that the client asks for.
+// If that update had a UID, mbsync would never fetch the new message before it.
+func TestMbsyncGetsFlagUpdatesWithoutUID(t *testing.T) {
+	const plain, withUID = "* 66 FETCH (FLAGS (", "* 66 FETCH (UID 66 FLAGS ("
+	for name, x := range map[string]struct{ first, tag, want string }{
+		"mbsync":      {"NOOP", "7", plain},
+		"mutt":        {"NOOP", "a0007", withUID},
+		"Thunderbird": {`ID ("name" "Thunderbird")`, "7", withUID},
+		"IMAP4rev2":   {"ENABLE IMAP4rev2", "7", withUID},
+		"CONDSTORE":   {"ENABLE CONDSTORE", "7", withUID},
+		"NOTIFY":      {"NOTIFY SET (SELECTED (MessageNew MessageExpunge FlagChange))", "7", withUID},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newKit(t, nil)
+			other := k.openLargeUnread()
+			c := k.login("alice")
+			c.ok(x.first)
+			c.ok("SELECT INBOX")
+			other.ok("COPY 1:2 INBOX")
+			checkUpdate := func(when string) {
+				t.Helper()
+				lines, _ := c.until(x.tag)
+				if !slices.ContainsFunc(lines, func(line string) bool { return strings.HasPrefix(line, x.want) }) {
+					t.Errorf("%s a FETCH, no response begins with %q: %.40q", when, x.want, lines[max(0, len(lines)-3):])
+				}
+			}
+
+			// The command cannot end before the client has read most of its 64 MB.
+			c.send(x.tag + " UID FETCH 1:64 (BODY.PEEK[])\r\n")
+			for !strings.HasPrefix(c.line(), "* 1 FETCH ") {
+			}
+			other.ok(`STORE 66 +FLAGS (\Seen)`)
+			checkUpdate("after")
+
+			other.ok(`STORE 66 +FLAGS (\Flagged)`)
+			c.send(x.tag + " UID FETCH 1:2 (UID FLAGS)\r\n")
+			checkUpdate("before")
+		})
 	}
 }

@@ -209,13 +209,15 @@ func isTemporary(err error, code goimap.ResponseCode) bool {
 //
 // mbsync 1.4.4 ignores the response code. After a NO to UID FETCH or APPEND it reports success and
 // never transfers that message again; after a BYE it does. Other clients must keep their session,
-// because mutt, for example, closes the mailbox after a BYE. mbsync sends no ID, and its tags are
-// 1, 2, 3 and so on. Thunderbird has such tags too, but sends ID.
+// because mutt, for example, closes the mailbox after a BYE.
 func (s *clientSession) takesRefusalAsFinal(tag, name string) bool {
-	if s.identified || (name != "UID FETCH" && name != "APPEND") {
-		return false
-	}
-	return strings.Trim(tag, "0123456789") == "" && !strings.HasPrefix(tag, "0")
+	return (name == "UID FETCH" || name == "APPEND") && s.resemblesMbsync(tag)
+}
+
+// resemblesMbsync reports whether a command may come from mbsync, which sends no ID and whose tags
+// are 1, 2, 3 and so on. Thunderbird has such tags too, but sends ID.
+func (s *clientSession) resemblesMbsync(tag string) bool {
+	return !s.identified && strings.Trim(tag, "0123456789") == "" && !strings.HasPrefix(tag, "0")
 }
 
 func capitalize(s string) string {

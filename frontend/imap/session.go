@@ -399,7 +399,7 @@ func (s *clientSession) executeCommand() error {
 	if s.box != nil && !cmd.quiet && s.pipeline == nil {
 		// Announce known changes first, so that "*" means the newest message (RFC 9051
 		// section 5.2).
-		err := s.announceChanges(announce{})
+		err := s.announceChanges(announce{omitUID: c.takesUpdatesAsResults()})
 		if isFatal(err) {
 			return err
 		}
@@ -499,9 +499,25 @@ func (s *clientSession) announceAfter(c *call, result error) error {
 	return s.announceChanges(announce{
 		expunge: c.allowsExpunge(),
 		uid:     c.isUIDCommand(),
+		omitUID: c.takesUpdatesAsResults(),
 		// A FETCH may have seen what the feed has not hinted at yet.
 		force: s.condStore && s.box.shown > s.box.modseq,
 	})
+}
+
+// takesUpdatesAsResults reports whether the client might take a flag update with a UID for a result
+// of the command.
+//
+// mbsync 1.4.4 lists a mailbox up to the UIDNEXT of its SELECT. It adds each such update to that list,
+// and later runs fetch only what follows the list's highest UID. So an update for a newer message makes
+// it skip those in between for good. It ignores an update without a UID, which IMAP4rev1 allows.
+// IMAP4rev2, CONDSTORE and NOTIFY need the UID, and mbsync uses none of them.
+func (c *call) takesUpdatesAsResults() bool {
+	s := c.s
+	if s.rev2 || s.condStore || s.notify != nil {
+		return false
+	}
+	return c.name == "UID FETCH" && s.resemblesMbsync(c.tag)
 }
 
 // call is one command in execution.

@@ -88,6 +88,7 @@ func (b *view) recordExpunged(rs mailstore.UIDSet) {
 type announce struct {
 	expunge bool // EXPUNGE may be sent now
 	uid     bool // FETCH responses to what this session did have the UID, too
+	omitUID bool // no FETCH response has the UID
 	force   bool // look for changes even if nothing hinted at them
 	// silent lists, ascending, the messages whose new flags the client asked not to
 	// receive. Changes after silentTo come from other sessions and are sent.
@@ -251,7 +252,8 @@ func (s *clientSession) reportChangedFlags(changed []mailstore.Message, o *annou
 			own = own[1:]
 		}
 		asked := len(own) > 0 && own[0] == m.UID
-		s.reportFlags(seq, m, o.uid || s.condStore || !asked, isSilent) // RFC 9051 section 7.5.2, RFC 5465 section 5.1
+		needsUID := o.uid || s.condStore || !asked // RFC 9051 section 7.5.2, RFC 5465 section 5.1
+		s.reportFlags(seq, m, needsUID && !o.omitUID, isSilent)
 		if o.onSent != nil {
 			o.onSent(m.UID)
 		}
