@@ -204,22 +204,6 @@ func isTemporary(err error, code goimap.ResponseCode) bool {
 	return errors.Is(err, errUploadsBusy) || errors.Is(err, mailstore.ErrLocked)
 }
 
-// takesRefusalAsFinal reports whether the client might never repeat a command after a NO. A
-// temporary error must not stall a client for good (H28).
-//
-// mbsync 1.4.4 ignores the response code. After a NO to UID FETCH or APPEND it reports success and
-// never transfers that message again; after a BYE it does. Other clients must keep their session,
-// because mutt, for example, closes the mailbox after a BYE.
-func (s *clientSession) takesRefusalAsFinal(tag, name string) bool {
-	return (name == "UID FETCH" || name == "APPEND") && s.resemblesMbsync(tag)
-}
-
-// resemblesMbsync reports whether a command may come from mbsync, which sends no ID and whose tags
-// are 1, 2, 3 and so on. Thunderbird has such tags too, but sends ID.
-func (s *clientSession) resemblesMbsync(tag string) bool {
-	return !s.identified && strings.Trim(tag, "0123456789") == "" && !strings.HasPrefix(tag, "0")
-}
-
 func capitalize(s string) string {
 	if s == "" {
 		return "Syntax error"

@@ -505,21 +505,6 @@ func (s *clientSession) announceAfter(c *call, result error) error {
 	})
 }
 
-// takesUpdatesAsResults reports whether the client might take a flag update with a UID for a result
-// of the command.
-//
-// mbsync 1.4.4 lists a mailbox up to the UIDNEXT of its SELECT. It adds each such update to that list,
-// and later runs fetch only what follows the list's highest UID. So an update for a newer message makes
-// it skip those in between for good. It ignores an update without a UID, which IMAP4rev1 allows.
-// IMAP4rev2, CONDSTORE and NOTIFY need the UID, and mbsync uses none of them.
-func (c *call) takesUpdatesAsResults() bool {
-	s := c.s
-	if s.rev2 || s.condStore || s.notify != nil {
-		return false
-	}
-	return c.name == "UID FETCH" && s.resemblesMbsync(c.tag)
-}
-
 // call is one command in execution.
 type call struct {
 	s         *clientSession
