@@ -60,6 +60,8 @@ type link struct {
 type transfer struct {
 	sample
 	lowest     time.Duration // round trip of this interval, or 0
+	highest    time.Duration // likewise
+	peakTrip   time.Duration // the highest of the last interval
 	sampled    time.Time
 	rate       float64 // in bytes per second
 	duty       float64 // the part of the time in which the sender has data
@@ -67,7 +69,8 @@ type transfer struct {
 	calmRounds int     // since it was last slowed
 	idleRounds int
 
-	// tolerated is a delay that slowing did not remove, such as that of a radio link. It fades.
+	// tolerated is a delay that slowing did not remove, such as that of a radio link. It fades, and ends
+	// with the delay.
 	tolerated  time.Duration
 	vainRounds int           // with a queue although the link was not full
 	vainQueue  time.Duration // in the first of them
@@ -123,11 +126,15 @@ func (l *link) measureTrips() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for f, t := range l.transfers {
-		if s, err := f.socket.readSample(); err != nil {
+		s, err := f.socket.readSample()
+		if err != nil {
 			l.dropFlow(f, err)
-		} else if t.lowest == 0 || s.trip < t.lowest {
+			continue
+		}
+		if t.lowest == 0 || s.trip < t.lowest {
 			t.lowest = s.trip
 		}
+		t.highest = max(t.highest, s.trip)
 	}
 }
 
@@ -184,6 +191,7 @@ func (l *link) measureFlows() (total float64, busy int) {
 		t.rate += (rate - t.rate) / 2
 		t.sample = s
 		t.trip, t.lowest = t.lowest, 0
+		t.peakTrip, t.highest = t.highest, 0
 		t.sampled = time.Now()
 		total += t.rate
 		t.idleRounds++
@@ -208,7 +216,8 @@ func (l *link) recordRate(total float64) {
 		l.lowRounds = 0
 	}
 	if l.lowRounds >= 2*settleRounds || (total < l.capacity && l.isSaturated(total)) {
-		l.rate, l.capacity = total, total
+		// One round may hold a burst. Too low a value rises again while the link is full.
+		l.rate, l.capacity = keptShare*total, keptShare*total
 	}
 }
 
@@ -227,7 +236,7 @@ func (l *link) isSaturated(total float64) bool {
 // adjustLimit lowers the limit if the flow queues, and raises it otherwise. least is the factor that would
 // take the link to keptShare.
 func (t *transfer) adjustLimit(d Direction, least, equalShare float64) {
-	t.tolerated -= t.tolerated / 64
+	t.tolerated = min(t.tolerated-t.tolerated/64, 2*max(t.peakTrip-t.shortest, 0))
 	queue := t.trip - t.shortest
 	allowed := allowedQueue + t.shortest/3
 	// Far below keptShare, the capacity has fallen, and the queue may well be this flow's.
@@ -246,7 +255,8 @@ func (t *transfer) adjustLimit(d Direction, least, equalShare float64) {
 	rate := t.rate + (equalShare-t.rate)/16 // so that a body reaches all nodes at about the same time
 	t.calmRounds = 0
 	if d == In {
-		span := max((t.shortest + t.tolerated + allowedQueue).Seconds(), t.trip.Seconds()*max(least, 0.5))
+		usualTrip := (t.trip + t.peakTrip) / 2 // with jitter, a window for the lowest would starve the sender
+		span := max((t.shortest + t.tolerated + allowedQueue).Seconds(), usualTrip.Seconds()*max(least, 0.5))
 		t.limit = max(rate*span, minWindow)
 		return
 	}

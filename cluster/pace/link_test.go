@@ -34,10 +34,11 @@ type model struct {
 	direction Direction
 	sockets   []*modelSocket
 	queued    float64 // bytes
+	jitter    float64 // the part of its mean by which a foreign delay varies
 }
 
 func startModel(d Direction, flows int) *model {
-	m := &model{direction: d}
+	m := &model{direction: d, jitter: 0.25}
 	for range flows {
 		s := &modelSocket{sample: sample{shortest: 20 * ms}, window: 64 << 10}
 		m.sockets = append(m.sockets, s)
@@ -59,7 +60,7 @@ func (m *model) carryFlows(mbit float64, foreign time.Duration) (share float64, 
 		m.mu.Lock()
 		queue := time.Duration(m.queued / capacity * float64(time.Second))
 		queues = append(queues, queue)
-		trip := 20*ms + queue + time.Duration(float64(foreign)*(0.75+rng.Float64()/2))
+		trip := 20*ms + queue + time.Duration(float64(foreign)*(1+m.jitter*(2*rng.Float64()-1)))
 		var offers []float64
 		offered := 0.0
 		for _, s := range m.sockets {
@@ -130,6 +131,68 @@ func TestForeignDelayStarvesNobody(t *testing.T) {
 				t.Errorf("after %v: a queue of %v", foreign, queue)
 			}
 		})
+	}
+}
+
+// TestJitterStarvesNobody covers a radio link on which some packets have no delay at all.
+func TestJitterStarvesNobody(t *testing.T) {
+	runModels(t, func(t *testing.T, m *model) {
+		m.jitter = 1
+		for i, least := range []float64{0.35, 0.7, 0.7, 0.7} { // it takes a while to see that the delay is foreign
+			if share, _ := m.carryFlows(50, 100*ms); share < least {
+				t.Errorf("in period %d: a share of %.2f", i, share)
+			}
+		}
+	})
+}
+
+// TestToleranceEndsWithTheDelay covers a sender whose round trip stays long for a while, because it gets few
+// acknowledgments. That looks like a foreign delay, and must not let it fill the queue afterwards.
+func TestToleranceEndsWithTheDelay(t *testing.T) {
+	const share = 200e3
+	x := &transfer{sample: sample{trip: 60 * ms}, peakTrip: 60 * ms, rate: share, duty: 1, limit: share}
+	for range settleRounds {
+		x.adjustLimit(Out, 1, share)
+	}
+	if x.tolerated < x.trip {
+		t.Fatalf("of a lasting delay, only %v are tolerated", x.tolerated)
+	}
+
+	x.trip, x.peakTrip = 4*ms, 4*ms
+	x.adjustLimit(Out, 1, share)
+	before := x.limit
+	x.trip, x.peakTrip = 60*ms, 60*ms
+	x.adjustLimit(Out, keptShare, share)
+	if x.limit >= before {
+		t.Errorf("with a full link and a new queue, the limit rose from %.0f to %.0f", before, x.limit)
+	}
+}
+
+// TestBurstDoesNotHideAFullLink measures the capacity anew in a round that a burst of acknowledgments has
+// inflated. If keptShare of that still filled the link, its queue would count as somebody else's.
+func TestBurstDoesNotHideAFullLink(t *testing.T) {
+	const capacity, burst = 2400e3, 3300e3
+	x := &transfer{sample: sample{trip: 100 * ms}, rate: burst}
+	l := link{rate: 3 * capacity, capacity: 3 * capacity, transfers: map[*Flow]*transfer{{}: x}}
+	l.recordRate(burst)
+	x.limit = burst
+	for range settleRounds {
+		l.recordRate(capacity)
+	}
+	if least := keptShare * l.capacity / capacity; least > 0.9 {
+		t.Errorf("the flows may not be slowed below %.2f of the link", least)
+	}
+}
+
+// TestUnmeasuredTripSlowsNobody covers a new flow, whose round trip is 0 in its first round.
+func TestUnmeasuredTripSlowsNobody(t *testing.T) {
+	const share = 200e3
+	x := &transfer{sample: sample{shortest: 20 * ms}, rate: share, duty: 1}
+	x.adjustLimit(Out, keptShare, share)
+	x.trip, x.peakTrip = x.shortest, x.shortest
+	x.adjustLimit(Out, keptShare, share)
+	if x.limit != 0 {
+		t.Errorf("without a queue, it got a limit of %.0f", x.limit)
 	}
 }
 
