@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // bulkUser is the account that fills links. Its mail is no part of the history.

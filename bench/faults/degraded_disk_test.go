@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults/disk"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/disk"
 )
 
 // awaitProblem waits until one node's status reports a problem of another node or, if want is

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/bench/faults/disk"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/disk"
 )
 
 // diskKinds are the disk and power faults.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // TestGrowAndShrink changes the members under the load of the fault run, until none of the first six

@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // field is a cluster under fault injection. It tracks degraded nodes and limits them

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // TestCutOffFromGuests: a node that is cut off is cut off from a guest too,

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // linkKinds are the faults of links between cities.

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // TestNearLeaders moves the founder of a cluster 45 and 50 ms away from the other nodes,

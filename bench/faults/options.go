@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/disk"
+	"altmail.se/altmail/bench/lab/disk"
 )
 
 // Options configures a run.

@@ -24,9 +24,9 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 var outboundRounds = flag.Int("outbound.rounds", 3, "rounds of TestOutbound, each with one fault and ten messages")

@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/disk"
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/disk"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // Run creates a cluster and runs rounds of fault injection under load, recovery and

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // awaitRefusal waits until all mail ports of a node refuse connections.

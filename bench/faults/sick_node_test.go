@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/faults/sick"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // TestSickLeader checks that the service returns while the leader's failure lasts, that another node

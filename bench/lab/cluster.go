@@ -14,10 +14,10 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
-	"altmail.se/altmail/bench/faults/sabotage"
 	"altmail.se/altmail/bench/lab/delay"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/bench/lab/sabotage"
 )
 
 // Account is one mail account of a Cluster.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/delay"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 // MaxRTT bounds a simulated round trip time.

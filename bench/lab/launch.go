@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/bench/faults/disk"
-	"altmail.se/altmail/bench/faults/lan"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/bench/lab/disk"
+	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 // Launch describes a cluster to create.

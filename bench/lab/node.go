@@ -12,9 +12,9 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/bench/faults/disk"
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab/delay"
+	"altmail.se/altmail/bench/lab/disk"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/process"
 )
 

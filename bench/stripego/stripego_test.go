@@ -12,8 +12,8 @@ import (
 	dahlia "github.com/stripe/stripe-go/v86"
 	"github.com/stripe/stripe-go/v86/webhook"
 
-	"altmail.se/altmail/frontend/stripe"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 const secret = "whsec_0123456789abcdefghijklmnopqrstuv"

@@ -16,8 +16,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group/grouptest"
+	"altmail.se/altmail/cluster/host/diskfull"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/waittest"

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
-	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/host/diskfull"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 )

@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/cluster/logstore"
-	"altmail.se/altmail/cluster/ram"
 )
 
 // Status is what this node knows of the group now.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 // segment is one file of the journal. Segments are reused because overwriting changes

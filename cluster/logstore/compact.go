@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 const (

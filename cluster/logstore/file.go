@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/host/diskfull"
 )
 
 // boltFile is the log file. Its transactions wait while the disk is full.

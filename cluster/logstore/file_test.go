@@ -8,7 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/host/diskfull"
 )
 
 // TestRetryCommit: of bbolt's errors, only a write that found no space is repeated.

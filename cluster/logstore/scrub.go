@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 // condemnedName is the file that marks a log found damaged at run time. The next start

@@ -16,10 +16,10 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
-	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/host/diskfull"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/cluster/journal"
-	"altmail.se/altmail/cluster/ram"
 )
 
 // FileName is the name of the log file in a group's directory.

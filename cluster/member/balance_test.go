@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/fitness"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // ail makes nodes report themselves as degraded.

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // FarBehind is a lag, in entries, that load alone does not cause.

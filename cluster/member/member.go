@@ -12,8 +12,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/fitness"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // An operator can accept these risks by name.

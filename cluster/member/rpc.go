@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/fitness"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // request is a membership call. These are few and small, so they are JSON. The answer is the

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // newSites returns a world that has grown to one node for each letter, which names its site.

@@ -15,13 +15,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/fitness"
 	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/host/diskfull"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/cluster/ram"
 )
 
 // Config configures a Node. All fields but Space, Full, Forming, Admit and Wall are required.

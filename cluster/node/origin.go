@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 // OriginFile, in the data directory, contains its own identity in the file

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/diskfull"
 	"altmail.se/altmail/cluster/member"
 )
 

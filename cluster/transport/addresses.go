@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 )
 
 // memberAddresses remembers the addresses of members, so that strangers cannot displace their

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/pace"
+	"altmail.se/altmail/cluster/host/pace"
 )
 
 // corkMax is how much ciphertext is gathered for one write to the network.

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 )
 
 // contactBook holds the last good address of each peer. It is safe for concurrent use.

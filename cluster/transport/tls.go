@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/crypto/pki"
 )
 

@@ -14,7 +14,7 @@ import (
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/peers"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"

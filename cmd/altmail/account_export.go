@@ -15,13 +15,13 @@ import (
 
 	"connectrpc.com/connect"
 
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/export"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
+	"altmail.se/altmail/frontend/provider/export"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -21,7 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"altmail.se/altmail/bench/lab/customer"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/cmd/altmail/config"

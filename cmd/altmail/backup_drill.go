@@ -17,7 +17,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server/offline"

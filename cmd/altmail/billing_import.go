@@ -16,7 +16,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/frontend/provider/stripe"
 )
 
 type billingImportCmd struct {

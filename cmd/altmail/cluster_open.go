@@ -8,7 +8,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/server/offline"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provider/access"
 )
 
 type clusterOpenCmd struct {

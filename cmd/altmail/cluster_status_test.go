@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 

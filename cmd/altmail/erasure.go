@@ -7,7 +7,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

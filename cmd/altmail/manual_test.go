@@ -8,8 +8,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/manual"
 )

@@ -16,7 +16,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/cmd/altmail/config"

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/frontend/sendmail"
+	"altmail.se/altmail/frontend/smtp/sendmail"
 )
 
 // sendmailCmd has the traditional flags, which kong cannot parse.

@@ -6,7 +6,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/cmd/altmail/server"
 )
 

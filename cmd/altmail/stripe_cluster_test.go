@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/bench/lab/customer"
 	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cmd/altmail/demo"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 // shop is a cluster of three nodes that takes sign-ups.

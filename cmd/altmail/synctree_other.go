@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 // syncTree makes all that was written below a folder durable.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/provider/token"
 	"altmail.se/altmail/mailstore/audit"
 )
 

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/ledger"
-	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/frontend/provider/billing"
+	"altmail.se/altmail/frontend/provider/ledger"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/stripe"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"

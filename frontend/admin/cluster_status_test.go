@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/fitness"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"

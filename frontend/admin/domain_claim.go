@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision/owndomain"
+	"altmail.se/altmail/frontend/provider/owndomain"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 )

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/domain/publish"
 )

@@ -11,8 +11,8 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/export"
-	"altmail.se/altmail/frontend/provision/uidl"
+	"altmail.se/altmail/frontend/pop3/uidl"
+	"altmail.se/altmail/frontend/provider/export"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"

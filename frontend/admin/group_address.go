@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 )
 
 // SetGroupAddress creates a group address, or replaces its members.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 // These limits apply to the HTTP listeners, so that bad input does no harm (P9). Every local user

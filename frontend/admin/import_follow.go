@@ -14,8 +14,8 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/uidl"
+	"altmail.se/altmail/frontend/pop3/uidl"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

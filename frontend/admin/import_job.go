@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/migrate/importjob"
+	"altmail.se/altmail/frontend/provider/importjob"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/provider/token"
 )
 
 // A token gets the same answers for a preserved account as for another, also when it erases them.

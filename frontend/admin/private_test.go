@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/token"
 )
 
 // newPrivateRemote returns an API and a token with all scopes. Anna has the private alias shop,

@@ -15,11 +15,11 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/token"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 )

@@ -9,9 +9,9 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
-	"altmail.se/altmail/frontend/provision/access"
-	"altmail.se/altmail/frontend/provision/token"
-	"altmail.se/altmail/frontend/sweep"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/sweep"
+	"altmail.se/altmail/frontend/provider/token"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

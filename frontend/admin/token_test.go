@@ -12,9 +12,9 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/domain"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/token"
-	"altmail.se/altmail/frontend/sweep"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/sweep"
+	"altmail.se/altmail/frontend/provider/token"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 )
 
 // ErrBusy means that a query was not sent, because too many are waiting for an answer.

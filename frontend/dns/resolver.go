@@ -14,7 +14,7 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 )
 
 const (

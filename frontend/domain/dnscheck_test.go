@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/zone"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"

@@ -5,8 +5,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/ram"
 )
 
 // ahead lets sessions use idle cores. A long command is split into batches, and later

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/mailstore"
 )
 

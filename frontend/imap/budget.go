@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"

@@ -1,6 +1,6 @@
 package imap
 
-import "altmail.se/altmail/cluster/boundary"
+import "altmail.se/altmail/cluster/host/boundary"
 
 // runOnNewGoroutine runs f on a new goroutine, waits for it and propagates a panic. A grown stack
 // shrinks only after several garbage collections. Many sessions need a deep stack

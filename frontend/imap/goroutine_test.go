@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 func TestApart(t *testing.T) {

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"

@@ -7,7 +7,7 @@ import (
 
 	goimap "github.com/emersion/go-imap/v2"
 
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"

@@ -10,8 +10,8 @@ import (
 	"sync"
 	"testing"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/admission/admissiontest"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/proxyproto"

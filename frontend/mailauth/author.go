@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
 )

@@ -12,9 +12,9 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore/lookup"

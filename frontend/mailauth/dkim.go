@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 // Bounds on the work for one message.

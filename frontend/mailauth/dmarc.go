@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/netip"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 

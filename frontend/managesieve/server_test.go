@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/admission/admissiontest"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"

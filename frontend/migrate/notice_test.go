@@ -3,9 +3,9 @@ package migrate_test
 import (
 	"testing"
 
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/access"
-	"altmail.se/altmail/frontend/provision/provisiontest"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore/commit"
 )
 

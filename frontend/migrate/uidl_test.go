@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/migrate"
-	"altmail.se/altmail/frontend/provision/uidl"
+	"altmail.se/altmail/frontend/pop3/uidl"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	mime "altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )

@@ -10,8 +10,8 @@ import (
 	"unsafe"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/frontend/provision/uidl"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/frontend/pop3/uidl"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"

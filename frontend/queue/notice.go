@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/message/ingest"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/queue/dsn"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"

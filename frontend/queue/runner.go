@@ -14,9 +14,9 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/brand"
-	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

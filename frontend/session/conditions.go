@@ -1,6 +1,6 @@
 package session
 
-import "altmail.se/altmail/cluster/condition"
+import "altmail.se/altmail/cluster/host/condition"
 
 // The conditions of cluster status that this package detects.
 var (

@@ -8,10 +8,10 @@ import (
 	"net"
 	"time"
 
-	"altmail.se/altmail/frontend/brand"
-	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )

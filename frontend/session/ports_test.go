@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
 	"altmail.se/altmail/cluster/fitness"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // pipeSocket is a listener whose clients are sent over a channel.

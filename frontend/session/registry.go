@@ -24,8 +24,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"

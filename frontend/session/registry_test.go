@@ -7,9 +7,9 @@ import (
 	"net"
 	"testing"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/admission/admissiontest"
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/admission/admissiontest"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 func TestPanicEndsOneConnection(t *testing.T) {

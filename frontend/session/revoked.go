@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/lookup"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/frontend/message/notice"
 )
 
 const (

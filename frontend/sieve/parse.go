@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 // maxNesting bounds the depth of blocks and tests together.

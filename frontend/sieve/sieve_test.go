@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/sieve"
 )
 

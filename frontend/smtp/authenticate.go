@@ -9,7 +9,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/mailauth"
 )
 

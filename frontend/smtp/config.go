@@ -11,10 +11,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/frontend/mailauth"
-	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"
@@ -22,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/frontend/trace"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )

@@ -14,7 +14,7 @@ import (
 
 	gosasl "github.com/emersion/go-sasl"
 
-	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/trace/maillog"
 )
 
 // pipeListener hands out one end of in-memory connections.

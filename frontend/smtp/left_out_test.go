@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore/commit"
 )
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/admission/admissiontest"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/session/membudget"
 )

@@ -7,8 +7,8 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/trace/maillog"
 )
 
 // logRefused writes the mail log line for a negative reply. The id and the recipient

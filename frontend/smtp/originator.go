@@ -9,7 +9,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore/lookup"

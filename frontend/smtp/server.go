@@ -15,8 +15,8 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 	"golang.org/x/time/rate"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
 )

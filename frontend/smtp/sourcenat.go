@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // A node warns if more than half of the last sourceWindow connections to port 25, and at

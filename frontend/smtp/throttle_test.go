@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/admission/admissiontest"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/admission/admissiontest"
 	"altmail.se/altmail/cluster/waittest"
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/trace/maillog"
 )
 
 // refuser is a throttle that records attempts and refuses them on demand.

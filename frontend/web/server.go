@@ -14,10 +14,10 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/web/userpage"
 )
 

@@ -15,8 +15,8 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster/goldentest"
-	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/message/brand"
 )
 
 type oneChallenge struct{}

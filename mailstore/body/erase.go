@@ -14,7 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/host/diskfull"
 )
 
 // blockSize is the unit in which file systems usually write and free space.

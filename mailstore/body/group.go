@@ -12,8 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
-	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/host/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
 

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 const (

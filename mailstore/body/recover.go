@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 // badSuffix marks a segment that could not be read at all. It is kept for

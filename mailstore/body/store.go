@@ -19,11 +19,11 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
-	"altmail.se/altmail/cluster/diskfull"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/host/diskfull"
+	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/cluster/journal"
-	"altmail.se/altmail/cluster/ram"
 )
 
 // Liveness is the store's view of the replicated state. Its methods are called under

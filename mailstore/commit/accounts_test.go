@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"

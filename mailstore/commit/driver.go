@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"

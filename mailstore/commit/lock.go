@@ -8,7 +8,7 @@ import (
 	"maps"
 	"time"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"

@@ -16,7 +16,7 @@ import (
 	"filippo.io/age"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )

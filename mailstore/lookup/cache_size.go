@@ -1,6 +1,6 @@
 package lookup
 
-import "altmail.se/altmail/cluster/ram"
+import "altmail.se/altmail/cluster/host/ram"
 
 // openAccountBytes is about the memory of an open account.
 const openAccountBytes = 2 << 10

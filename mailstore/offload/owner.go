@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 )
 
 // Mark is the name of an object in the folder "owner". A cluster commits a mark before it

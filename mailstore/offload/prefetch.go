@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state"
 )

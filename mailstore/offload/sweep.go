@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore/state"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/mailstore"
 )
 

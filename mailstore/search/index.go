@@ -14,7 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/disk"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -19,7 +19,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/group/grouptest"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/mailstore"

@@ -18,9 +18,9 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/peers"
-	"altmail.se/altmail/cluster/ports"
-	"altmail.se/altmail/frontend/acme/acmetest"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/frontend/dns/dnstest"
+	"altmail.se/altmail/frontend/domain/acme/acmetest"
 )
 
 const (

@@ -16,9 +16,9 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/cluster/ports"
-	"altmail.se/altmail/frontend/acme/acmetest"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/frontend/dns/dnstest"
+	"altmail.se/altmail/frontend/domain/acme/acmetest"
 )
 
 // TestAutomaticSetup runs a node behind nginx, set up by docs/certificates.md. It gets its

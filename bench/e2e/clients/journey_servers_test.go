@@ -14,9 +14,9 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
 	labclient "altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/lan"
 	labprocess "altmail.se/altmail/bench/lab/process"
 )
 

@@ -22,8 +22,8 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/namespace"
 	"altmail.se/altmail/cluster/waittest"
 )

@@ -16,7 +16,7 @@ import (
 
 	"altmail.se/altmail/bench/e2e/outbound"
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 var thunderbirdMessages = flag.Int("thunderbird", 600, "messages that Thunderbird syncs")

@@ -21,7 +21,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	labclient "altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/peers"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 // TestPOP3Move moves accounts from Dovecot while their POP3 clients leave mail on the

@@ -13,7 +13,7 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/process"
 )
 

@@ -21,8 +21,8 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/cluster/waittest"
 )

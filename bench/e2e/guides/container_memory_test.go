@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/process"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 // memoryLimit is the least that the guide allows, in bytes.

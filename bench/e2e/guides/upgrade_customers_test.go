@@ -13,7 +13,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/customer"
 	"altmail.se/altmail/bench/lab/process"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 const (

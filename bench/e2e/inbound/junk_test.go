@@ -26,7 +26,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
 

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 	"altmail.se/altmail/cluster/waittest"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // relay forwards the connections of l until the test ends, and returns its address.

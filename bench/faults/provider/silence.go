@@ -3,7 +3,7 @@ package provider
 import (
 	"fmt"
 
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 // silentLeaps add up to the 70 days for which the webhook fails. After the first, each renewal is overdue.

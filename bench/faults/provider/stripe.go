@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 const (

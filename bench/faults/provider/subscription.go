@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 const (

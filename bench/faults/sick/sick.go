@@ -12,10 +12,10 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/bench/faults/disk"
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/disk"
+	"altmail.se/altmail/bench/lab/lan"
 )
 
 // PatientDialer connects like a patient mail client. In IDLE the client sends nothing, so it leaves

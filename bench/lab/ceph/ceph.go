@@ -18,7 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/lab/s3"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 const (

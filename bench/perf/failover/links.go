@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/cluster"
 )
 

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/cluster"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 // postfix is Postfix in front of Dovecot, or a submission server if it has a smarthost.

@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
-	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cluster/host/ports"
 )
 
 // Receiver is a Postfix or an Exim that receives mail from altmail, as an MX host and as

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 // These values are stored in a population, so a change makes the kept ones useless.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 const (

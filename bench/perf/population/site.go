@@ -20,7 +20,7 @@ import (
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/stripe"
+	"altmail.se/altmail/frontend/provider/stripe"
 )
 
 // stepTime limits each wait for the nodes.

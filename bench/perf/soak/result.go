@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/bench/perf/report"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/load"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 )
 
 // The resources of a node, with their units.

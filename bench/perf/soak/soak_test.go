@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/provider"
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 )
 
 func makeProviderOptions(t *testing.T, bin string) provider.Options {

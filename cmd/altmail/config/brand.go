@@ -10,7 +10,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/message/brand"
 )
 
 // The bounds are in bytes. They let the name and a link fit into one line of a mail or a reply.

@@ -1,6 +1,6 @@
 package config
 
-import "altmail.se/altmail/cluster/ram"
+import "altmail.se/altmail/cluster/host/ram"
 
 // The defaults of the settings that size memory. A file has all of its node's own settings, so only
 // a different value shows that the operator has chosen one.

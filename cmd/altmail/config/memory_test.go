@@ -4,7 +4,7 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 )
 
 func TestOnlyDefaultsShrinkWithMemory(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
-	"altmail.se/altmail/frontend/provision/spelling"
+	"altmail.se/altmail/frontend/provider/provision/spelling"
 )
 
 // Setting describes one key of Config.

@@ -4,7 +4,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 // WriteFile replaces a file atomically and durably, with mode 0600.

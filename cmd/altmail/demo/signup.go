@@ -14,7 +14,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 

@@ -83,9 +83,9 @@ func TestImportsPointDownTheTable(t *testing.T) {
 func TestTableForbidsOtherImports(t *testing.T) {
 	l := readLayers(t)
 	for name, c := range map[string]struct{ from, to string }{
-		"upwards":                 {"frontend/provision", "frontend/billing"},
+		"upwards":                 {"frontend/provider/provision", "frontend/provider/billing"},
 		"between subpackages":     {"frontend/migrate/mbox", "frontend/admin/adminpb"},
-		"within a row":            {"frontend/acme", "frontend/web"},
+		"within a row":            {"frontend/imap", "frontend/pop3"},
 		"to the enclosing folder": {"cmd/altmail/server", "cmd/altmail/demo"},
 		"to an unlisted folder":   {"cmd/altmail", "frontend/unlisted"},
 	} {

@@ -18,7 +18,7 @@ var listeningFiles = map[string]string{
 	"cmd/altmail/server/serve.go":     "loopback only, and admin.NewHTTPServer",
 	"frontend/admin/server.go":        "a unix socket, and admin.NewHTTPServer",
 	"frontend/session/unix.go":        "its callers, which are in this table",
-	"cluster/ports/ports.go":          "it only looks for a free port",
+	"cluster/host/ports/ports.go":     "it only looks for a free port",
 	"cmd/altmail/config_check.go":     "it only looks whether a port is free",
 	"cmd/altmail/setup/plan.go":       "it only looks whether a port is free",
 }

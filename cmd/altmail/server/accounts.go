@@ -7,14 +7,14 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/alert"
-	"altmail.se/altmail/frontend/billing"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/domain/publish"
-	"altmail.se/altmail/frontend/export"
-	"altmail.se/altmail/frontend/migrate/importjob"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/access"
-	"altmail.se/altmail/frontend/sweep"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/billing"
+	"altmail.se/altmail/frontend/provider/export"
+	"altmail.se/altmail/frontend/provider/importjob"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/sweep"
 )
 
 // rules has the rules for accounts and domains, which the admin API and the user's page apply.

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/alert"

@@ -12,12 +12,12 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/acme"
+	"altmail.se/altmail/frontend/domain/acme"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore/state/directory"
 )

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/frontend/domain/failover"
 	"altmail.se/altmail/frontend/domain/publish"

@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/pace"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/pace"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb"

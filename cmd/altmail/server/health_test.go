@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/stripe"
-	"altmail.se/altmail/frontend/stripe/stripetest"
+	"altmail.se/altmail/frontend/provider/billing"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/stripe"
+	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
 // A bug that stops a job may also hit the part of the status that reads the same data.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/netip"
 
-	"altmail.se/altmail/frontend/migrate/importjob"
+	"altmail.se/altmail/frontend/provider/importjob"
 )
 
 // newImportRunner returns the job for customers' imports. outbound.allow_private does not apply to it.

@@ -4,14 +4,14 @@ import (
 	"context"
 	"time"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/domain/failover"
 	"altmail.se/altmail/frontend/domain/publish"
-	"altmail.se/altmail/frontend/migrate/importjob"
-	"altmail.se/altmail/frontend/provision/owndomain"
+	"altmail.se/altmail/frontend/provider/importjob"
+	"altmail.se/altmail/frontend/provider/owndomain"
 )
 
 // jobTable has all background jobs of a node. docs/design/jobs.md lists them too.

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/smtp/junk"
 )

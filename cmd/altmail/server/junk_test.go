@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/smtp/junk"
 )

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/pace"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/pace"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/session"

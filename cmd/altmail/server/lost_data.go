@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/frontend/message/fulltext"

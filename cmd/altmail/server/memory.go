@@ -1,7 +1,7 @@
 package server
 
 import (
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/frontend/sieve/scriptcache"
 )
 

@@ -11,10 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/imap"
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/managesieve"
 	"altmail.se/altmail/frontend/pop3"
 	"altmail.se/altmail/frontend/session"
@@ -22,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

@@ -5,7 +5,7 @@ import (
 	"os"
 
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/sendmail"
+	"altmail.se/altmail/frontend/smtp/sendmail"
 )
 
 // serveSendmail opens the socket of altmail sendmail, if the environment names one. The node

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/domain"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -11,8 +11,8 @@ import (
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/billing"
-	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/frontend/provider/billing"
+	"altmail.se/altmail/frontend/provider/token"
 )
 
 // Start runs everything: the cluster port first, then the groups, then the services.

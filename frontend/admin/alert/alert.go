@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"

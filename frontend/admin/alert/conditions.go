@@ -1,6 +1,6 @@
 package alert
 
-import "altmail.se/altmail/cluster/condition"
+import "altmail.se/altmail/cluster/host/condition"
 
 // The condition that the Mailer adds to those of the status.
 var (

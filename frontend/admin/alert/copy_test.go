@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 

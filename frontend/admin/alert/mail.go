@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/frontend/message/notice"
 )
 
 // Mail is a message to the contact. The JSON names are frozen.

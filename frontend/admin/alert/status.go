@@ -9,8 +9,8 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/mailstore/commit"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/dns/update"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/mailstore"

@@ -17,7 +17,7 @@ import (
 	wire "github.com/miekg/dns"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/dns/update"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/domain/failover"

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/domain/failover"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 

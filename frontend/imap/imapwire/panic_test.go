@@ -4,7 +4,7 @@ import (
 	"net"
 	"testing"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 type panickingConn struct{ net.Conn }

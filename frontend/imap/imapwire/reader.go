@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 // buffers are taken while there is something to read and given back when the

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/cluster/pace"
+	"altmail.se/altmail/cluster/host/pace"
 	"altmail.se/altmail/frontend/migrate"
 )
 

@@ -25,9 +25,9 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"altmail.se/altmail/frontend/brand"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/frontend/message/brand"
+	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 

@@ -16,7 +16,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/cluster/goldentest"
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 

@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/job"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/queue/domaintable"
 )
 

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/cluster/pace"
+	"altmail.se/altmail/cluster/host/pace"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"sync"
 
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/trace/maillog"
 )
 
 // The fail2ban filter matches wrong passwords only, and a user name cannot make it

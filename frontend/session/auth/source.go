@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/mailstore"
 )
 

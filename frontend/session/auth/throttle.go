@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 )

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/cluster/host/condition"
 )
 
 // untrustedShown is how long cluster status shows a server that names visitors without being trusted.

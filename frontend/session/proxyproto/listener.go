@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 )
 
 // Listener accepts connections from clients and proxies. A proxy must send a header

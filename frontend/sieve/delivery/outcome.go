@@ -10,7 +10,7 @@ import (
 
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
-	"altmail.se/altmail/frontend/notice"
+	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 )
 

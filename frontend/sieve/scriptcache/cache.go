@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 )

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/message"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/d--j/go-milter"
 
-	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/message"
 )
 

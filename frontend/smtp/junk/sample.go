@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"

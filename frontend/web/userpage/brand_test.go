@@ -7,8 +7,8 @@ import (
 
 	"github.com/pquerna/otp"
 
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/provision"
 )
 
 var hostileProvider = provision.Provider{

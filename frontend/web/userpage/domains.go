@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/frontend/provision/owndomain"
+	"altmail.se/altmail/frontend/provider/owndomain"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

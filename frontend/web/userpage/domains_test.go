@@ -6,8 +6,8 @@ import (
 	"regexp"
 	"testing"
 
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/provisiontest"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

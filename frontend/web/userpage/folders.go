@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore"
 )
 

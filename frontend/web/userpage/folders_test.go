@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 )
 
 func TestFolders(t *testing.T) {

@@ -3,7 +3,7 @@ package userpage
 import (
 	"strconv"
 
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"

@@ -1,6 +1,6 @@
 package userpage
 
-import "altmail.se/altmail/frontend/migrate/importjob"
+import "altmail.se/altmail/frontend/provider/importjob"
 
 // importRefresh is the number of seconds after which a browser reloads the progress of an import.
 const importRefresh = "5"

@@ -11,9 +11,9 @@ import (
 	"time"
 	"unicode"
 
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/access"
-	"altmail.se/altmail/frontend/provision/ledger"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/ledger"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"

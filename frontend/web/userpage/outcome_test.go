@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 )
 
 func (b *browser) visit(target string) *browser { return b.send(http.MethodGet, target, nil) }

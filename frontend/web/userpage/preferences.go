@@ -3,7 +3,7 @@ package userpage
 import (
 	"slices"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore/timezone"
 )
 

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"strings"
 
-	"altmail.se/altmail/frontend/brand"
+	"altmail.se/altmail/frontend/message/brand"
 )
 
 // StylePath is where the pages expect ServeStyle.

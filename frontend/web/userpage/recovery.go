@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/session/sasl"
 )
 

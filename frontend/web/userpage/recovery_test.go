@@ -11,9 +11,9 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/access"
-	"altmail.se/altmail/frontend/provision/provisiontest"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )

@@ -23,9 +23,9 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/brand"
-	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/message/brand"
+	"altmail.se/altmail/frontend/provider/access"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/userscript"

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"

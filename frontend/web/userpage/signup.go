@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"strings"
 
-	"altmail.se/altmail/cluster/admission"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/cluster/host/admission"
+	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"

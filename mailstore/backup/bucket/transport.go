@@ -8,7 +8,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"altmail.se/altmail/cluster/pace"
+	"altmail.se/altmail/cluster/host/pace"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
 

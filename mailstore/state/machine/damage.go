@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cluster/host/disk"
 )
 
 var errDamaged = errors.New("the state database is damaged")

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/host/disk"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"

@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/host/disk"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"

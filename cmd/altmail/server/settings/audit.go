@@ -3,7 +3,7 @@ package settings
 import (
 	"context"
 
-	"altmail.se/altmail/cluster/condition"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/mailstore/lookup"
 )

@@ -17,9 +17,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/disk"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cmd/altmail/server/settings"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"

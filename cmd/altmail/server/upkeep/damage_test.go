@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/job"
+	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore/audit"
 )
 

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/cluster/condition"
-	"altmail.se/altmail/cluster/ram"
+	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/mailstore/body"
 )
 
