@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // growth is a cluster with one mail group that gets deliveries while a second is added.
@@ -22,13 +23,6 @@ type growth struct {
 	t        *testing.T
 	ctx      context.Context
 	answered atomic.Int64
-}
-
-func (g *growth) must(err error) {
-	g.t.Helper()
-	if err != nil {
-		g.t.Fatal(err)
-	}
 }
 
 // deliver sends mail to an account through the nodes until the returned function is called.
@@ -59,13 +53,13 @@ func (g *growth) deliver(a lab.Account, nodes []*lab.Node) (stop func() *History
 func (g *growth) awaitDeliveries() {
 	g.t.Helper()
 	have := g.answered.Load()
-	g.must(g.Wait(g.ctx, func() (bool, error) { return g.answered.Load() > have+20, nil }))
+	testkit.NoError(g.t, g.Wait(g.ctx, func() (bool, error) { return g.answered.Load() > have+20, nil }))
 }
 
 func (g *growth) addAccount(at *lab.Node, name string, wantGroup uint32) lab.Account {
 	g.t.Helper()
 	a := lab.Account{Address: name + "@altmail.example", Password: "a moose in the garden"}
-	g.must(g.AddAccount(g.ctx, at, a))
+	testkit.NoError(g.t, g.AddAccount(g.ctx, at, a))
 	if group, err := g.AccountGroup(g.ctx, at, a.Address); err != nil || group != wantGroup {
 		g.t.Fatalf("%s is in group %d, want %d: %v", name, group, wantGroup, err)
 	}
@@ -87,7 +81,7 @@ func (g *growth) addGroup(at *lab.Node) <-chan error {
 
 func (g *growth) awaitStatus(n *lab.Node, text string) {
 	g.t.Helper()
-	g.must(g.Wait(g.ctx, func() (bool, error) {
+	testkit.NoError(g.t, g.Wait(g.ctx, func() (bool, error) {
 		out, _, err := g.CLI(g.ctx, n, "cluster", "status")
 		return err == nil && strings.Contains(out, text), nil
 	}))
@@ -99,8 +93,8 @@ func TestAddGroup(t *testing.T) {
 	for name, interrupt := range map[string]func(g *growth, first <-chan error){
 		"the node that began it is lost": func(g *growth, first <-chan error) {
 			lost, at := g.Nodes[0], g.Nodes[1]
-			g.must(lost.Kill())
-			g.must(g.Nodes[2].Signal(syscall.SIGCONT))
+			testkit.NoError(t, lost.Kill())
+			testkit.NoError(t, g.Nodes[2].Signal(syscall.SIGCONT))
 			if err := <-first; err == nil {
 				g.t.Fatal("the command succeeded without its node")
 			}
@@ -108,21 +102,21 @@ func TestAddGroup(t *testing.T) {
 			g.addAccount(at, "early", 1)
 			again, twice := g.addGroup(at), g.addGroup(g.Nodes[2])
 			joiner, err := g.Make(g.ctx, "n4", nil)
-			g.must(err)
+			testkit.NoError(t, err)
 			g.Nodes = append(g.Nodes, joiner)
-			g.must(g.Join(g.ctx, joiner, at))
+			testkit.NoError(t, g.Join(g.ctx, joiner, at))
 			_, err = g.Pipe(g.ctx, at, "", "cluster", "evict", lost.Name)
-			g.must(err)
-			g.must(<-again)
-			g.must(<-twice)
+			testkit.NoError(t, err)
+			testkit.NoError(t, <-again)
+			testkit.NoError(t, <-twice)
 		},
 		"another node is killed and returns": func(g *growth, first <-chan error) {
-			g.must(g.Nodes[2].Kill())
+			testkit.NoError(t, g.Nodes[2].Kill())
 			g.awaitDeliveries()
 			g.addAccount(g.Nodes[1], "early", 1)
-			g.must(g.Check(g.ctx))
-			g.must(g.Serve(g.ctx, g.Nodes[2]))
-			g.must(<-first)
+			testkit.NoError(t, g.Check(g.ctx))
+			testkit.NoError(t, g.Serve(g.ctx, g.Nodes[2]))
+			testkit.NoError(t, <-first)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -131,28 +125,28 @@ func TestAddGroup(t *testing.T) {
 			defer cancel()
 			c, err := lab.Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, MailGroups: 1, Plain: true}.Start(ctx)
 			g := &growth{Cluster: c, t: t, ctx: ctx}
-			g.must(err)
+			testkit.NoError(t, err)
 			t.Cleanup(func() {
 				for _, n := range c.Nodes {
 					if t.Failed() {
 						t.Logf("--- %s\n%s", n.Name, n.Log(40))
 					}
 				}
-				g.must(c.Stop())
+				testkit.NoError(t, c.Stop())
 			})
 			old := c.Account
 			stopOld := g.deliver(old, c.Nodes)
 			_, err = c.Pipe(ctx, c.Nodes[0], "", "cluster", "transfer", c.Nodes[1].Name)
-			g.must(err)
+			testkit.NoError(t, err)
 			g.awaitDeliveries()
 
-			g.must(c.Nodes[2].Signal(syscall.SIGSTOP))
+			testkit.NoError(t, c.Nodes[2].Signal(syscall.SIGSTOP))
 			first := g.addGroup(c.Nodes[0])
 			g.awaitStatus(c.Nodes[1], "[group_forming]")
 			interrupt(g, first)
 
 			up := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *lab.Node) bool { return !n.Up() })
-			g.must(c.WaitHealthy(ctx, up[0], 3))
+			testkit.NoError(t, c.WaitHealthy(ctx, up[0], 3))
 			if leaders, err := c.Groups(ctx, up[0]); err != nil || len(leaders) != 3 {
 				t.Fatalf("groups %v, want the directory and two: %v", leaders, err)
 			}
@@ -163,11 +157,11 @@ func TestAddGroup(t *testing.T) {
 			histories[fresh] = stopFresh()
 			for c.Account = range histories {
 				for _, n := range up {
-					g.must(VerifyAt(ctx, c, n, histories[c.Account], []string{"INBOX"}))
+					testkit.NoError(t, VerifyAt(ctx, c, n, histories[c.Account], []string{"INBOX"}))
 				}
 			}
-			g.must(c.Compare(ctx, up[0]))
-			g.must(c.Check(ctx))
+			testkit.NoError(t, c.Compare(ctx, up[0]))
+			testkit.NoError(t, c.Check(ctx))
 		})
 	}
 }

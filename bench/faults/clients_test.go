@@ -21,6 +21,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // run runs a client and returns what it printed; a client that fails, fails
@@ -81,9 +82,7 @@ func TestClients(t *testing.T) {
 		rc := filepath.Join(dir, "muttrc")
 		text := fmt.Sprintf("set imap_user=%q\nset imap_pass=%q\nset folder=imaps://%s/\nset spoolfile=imaps://%s/INBOX\nset ssl_starttls=no\nset ssl_force_tls=yes\nset certificate_file=%s\nset ssl_verify_host=no\nset header_cache=%s\nset wait_key=no\nset pipe_decode=no\n",
 			c.Account.Address, c.Account.Password, three.IMAPS, three.IMAPS, certificate(t, three, dir), filepath.Join(dir, "cache"))
-		if err := os.WriteFile(rc, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(rc, []byte(text), 0o600))
 		need(t, "mutt")
 		need(t, "script")
 		keys := fmt.Sprintf("<first-entry><pipe-message>cat > %s<enter><exit>y", out)
@@ -91,15 +90,11 @@ func TestClients(t *testing.T) {
 		cmd.Env = append(os.Environ(), "TERM=xterm", "HOME="+dir)
 		// mutt talks to a terminal of its own and needs nobody to type.
 		stdin, err := cmd.StdinPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer stdin.Close()
 		var screen bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &screen, &screen
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, cmd.Start())
 		wctx, stop := context.WithTimeout(ctx, 30*time.Second)
 		defer stop()
 		err = c.Wait(wctx, func() (bool, error) {
@@ -137,18 +132,12 @@ func idle(t *testing.T, c *lab.Cluster) {
 			}
 		},
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer cl.Close()
 	sel, err := cl.Select("INBOX", nil).Wait()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	idling, err := cl.Idle()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var waits []time.Duration
 	n := sel.NumMessages
 	for i := range 20 {
@@ -173,12 +162,8 @@ func idle(t *testing.T, c *lab.Cluster) {
 	}
 	slices.Sort(waits)
 	t.Logf("answered at node 1 to EXISTS at node 3: median %s, longest %s", waits[len(waits)/2], waits[len(waits)-1])
-	if err := idling.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := idling.Wait(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, idling.Close())
+	testkit.NoError(t, idling.Wait())
 }
 
 // tuid is the header line by which mbsync finds its copies again.
@@ -207,34 +192,24 @@ func TestMbsync(t *testing.T) {
 	}
 	wg.Wait()
 	m := newMirror(t, c, c.Nodes[1])
-	if err := m.run(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, m.run(ctx))
 	files := m.files(t, "INBOX")
 	if len(files) != count {
 		t.Fatalf("%d files, not %d", len(files), count)
 	}
 	want := map[string][]byte{}
 	cl, err := Dial(c.Nodes[0], c.Account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer cl.Close()
 	validity, seen, err := List(cl, "INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Verify("INBOX", validity, seen); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, h.Verify("INBOX", validity, seen))
 	for _, s := range seen {
 		want[subject(s.Raw)] = bytes.ReplaceAll(s.Raw, []byte("\r\n"), []byte("\n"))
 	}
 	for _, f := range files {
 		b, err := os.ReadFile(f)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		b = tuid.ReplaceAll(b, nil)
 		id := subject(bytes.ReplaceAll(b, []byte("\n"), []byte("\r\n")))
 		if !bytes.Equal(b, want[id]) {
@@ -246,23 +221,15 @@ func TestMbsync(t *testing.T) {
 	flagged, gone, goneThere := files[0], files[1], files[2]
 	read := func(f string) string {
 		b, err := os.ReadFile(f)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return subject(bytes.ReplaceAll(b, []byte("\n"), []byte("\r\n")))
 	}
 	flaggedID, goneID, goneThereID := read(flagged), read(gone), read(goneThere)
 	base, _, _ := strings.Cut(filepath.Base(flagged), ":")
-	if err := os.Rename(flagged, filepath.Join(m.dir, "mail", "INBOX", "cur", base+":2,F")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Remove(gone); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Rename(flagged, filepath.Join(m.dir, "mail", "INBOX", "cur", base+":2,F")))
+	testkit.NoError(t, os.Remove(gone))
 	local := "Subject: written here\nMessage-ID: <here@example.org>\n\nlocal\n"
-	if err := os.WriteFile(filepath.Join(m.dir, "mail", "INBOX", "new", "1.here.host"), []byte(local), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(filepath.Join(m.dir, "mail", "INBOX", "new", "1.here.host"), []byte(local), 0o600))
 	if _, err := cl.Select("INBOX", nil).Wait(); err != nil {
 		t.Fatal(err)
 	}
@@ -272,22 +239,12 @@ func TestMbsync(t *testing.T) {
 			goneUID = imap.UID(s.UID)
 		}
 	}
-	if err := cl.Store(imap.UIDSetNum(goneUID), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := cl.UIDExpunge(imap.UIDSetNum(goneUID)).Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := cl.Create("Made there", nil).Wait(); err != nil {
-		t.Fatal(err)
-	}
-	if err := m.run(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, cl.Store(imap.UIDSetNum(goneUID), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
+	testkit.NoError(t, cl.UIDExpunge(imap.UIDSetNum(goneUID)).Close())
+	testkit.NoError(t, cl.Create("Made there", nil).Wait())
+	testkit.NoError(t, m.run(ctx))
 	_, seen, err = List(cl, "INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	after := map[string][]string{}
 	for _, s := range seen {
 		after[subject(s.Raw)] = s.Flags
@@ -312,9 +269,7 @@ func TestMbsync(t *testing.T) {
 	}
 	// And once more: nothing is left to do.
 	before := m.snapshot(t)
-	if err := m.run(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, m.run(ctx))
 	if m.snapshot(t) != before {
 		t.Error("a third run still changes something")
 	}

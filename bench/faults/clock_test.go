@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestClocks: a leader whose clock is wrong by a day, either way, hands over;
@@ -19,13 +20,9 @@ func TestClocks(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	bin, err := lab.Build(ctx, t.TempDir(), "faults")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c, err := lab.StartDemo(ctx, bin, t.TempDir(), 3)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, n := range c.Nodes {
@@ -38,9 +35,7 @@ func TestClocks(t *testing.T) {
 	})
 	h := NewHistory()
 	group, err := c.AccountGroup(ctx, c.Nodes[0], c.Account.Address)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	deliver := func(when string) {
 		t.Helper()
 		within, cancel := context.WithTimeout(ctx, 30*time.Second)
@@ -62,20 +57,16 @@ func TestClocks(t *testing.T) {
 	leader := func() *lab.Node {
 		t.Helper()
 		var l *lab.Node
-		if err := c.Wait(ctx, func() (bool, error) {
+		testkit.NoError(t, c.Wait(ctx, func() (bool, error) {
 			var err error
 			l, err = c.Leader(ctx, c.Nodes[0], group)
 			return err == nil, nil
-		}); err != nil {
-			t.Fatal(err)
-		}
+		}))
 		return l
 	}
 	set := func(n *lab.Node, offset time.Duration, drift float64) {
 		t.Helper()
-		if err := n.SetClock(offset, drift); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n.SetClock(offset, drift))
 	}
 
 	deliver("at first")
@@ -105,9 +96,7 @@ func TestClocks(t *testing.T) {
 	for _, n := range c.Nodes {
 		set(n, 0, 0)
 	}
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 3); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 3))
 	for _, n := range c.Nodes {
 		if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
 			t.Error(err)

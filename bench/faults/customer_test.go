@@ -8,6 +8,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/customer"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const customerIP = "127.201.202.203"
@@ -21,9 +22,7 @@ func createCustomers(t *testing.T, ctx context.Context, c *lab.Cluster) (all []*
 	t.Helper()
 	for i, locked := range []bool{false, true} {
 		u := &customer.Customer{Domain: "altmail.example", Locked: locked, Browser: customer.Browser{Source: customerIP}}
-		if err := u.Create(ctx, reachNode(c, c.Nodes[i])); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, u.Create(ctx, reachNode(c, c.Nodes[i])))
 		all = append(all, u)
 	}
 	return all

@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/disk"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // awaitProblem waits until one node's status reports a problem of another node or, if want is
@@ -45,13 +46,9 @@ func TestDegradedDisks(t *testing.T) {
 		t.Skip("disks that can be hurt need root")
 	}
 	bin, err := lab.Build(ctx, t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c, err := lab.Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, Plain: true, Disks: true}.Start(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, n := range c.Nodes {
@@ -87,9 +84,7 @@ func TestDegradedDisks(t *testing.T) {
 	}
 
 	bad := c.Nodes[1]
-	if err := bad.Disk.Set(disk.Fault{Path: "bodies/", Ops: disk.Read, Err: syscall.EIO, P: 1}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, bad.Disk.Set(disk.Fault{Path: "bodies/", Ops: disk.Read, Err: syscall.EIO, P: 1}))
 	whole()
 	awaitProblem(t, c, c.Nodes[0], bad, "disk_failing", true)
 	bad.Disk.Clear()
@@ -97,9 +92,7 @@ func TestDegradedDisks(t *testing.T) {
 	full := func(n *lab.Node) {
 		t.Helper()
 		used, err := diskUsage(n.Disk.Backing())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		n.Disk.SetCapacity(used + used/15)
 		awaitProblem(t, c, c.Nodes[0], n, "disk_nearly_full", true)
 	}
@@ -118,9 +111,7 @@ func TestDegradedDisks(t *testing.T) {
 	takes(false)
 	whole()
 	cl, err := Dial(c.Nodes[1], c.Account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer cl.Close()
 	if _, _, err := List(cl, "INBOX"); err != nil {
 		t.Fatal(err)
@@ -140,36 +131,26 @@ func TestDegradedDisks(t *testing.T) {
 	if err := c.Wait(ctx, func() (bool, error) { return deliver(c.Nodes[0], 1000) == Answered, nil }); err != nil {
 		t.Fatal("one full disk stops the other nodes")
 	}
-	if err := c.Wait(ctx, func() (bool, error) {
+	testkit.NoError(t, c.Wait(ctx, func() (bool, error) {
 		if ended, how := bad.Ended(); ended {
 			t.Fatalf("%s has ended on a full disk: %v", bad.Name, how)
 		}
 		deliver(c.Nodes[0], 1000)
 		return reports() > 0, nil
-	}); err != nil {
-		t.Fatal(err)
-	}
+	}))
 	awaitProblem(t, c, c.Nodes[0], bad, "disk_full", true)
 	bad.Disk.SetCapacity(0)
 	takes(true)
-	if err := bad.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, bad.Kill())
 	// The next process id may have more digits. A real disk has room for them in the lock
 	// file's block, but the simulated one counts bytes.
-	if err := os.Truncate(filepath.Join(bad.DataDir, "lock"), 32); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Truncate(filepath.Join(bad.DataDir, "lock"), 32))
 	bad.Disk.SetCapacity(1)
 	before, started := reports(), make(chan error, 1)
 	go func() { started <- c.Serve(ctx, bad) }()
-	if err := c.Wait(ctx, func() (bool, error) { return len(started) > 0 || reports() > before, nil }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Wait(ctx, func() (bool, error) { return len(started) > 0 || reports() > before, nil }))
 	bad.Disk.SetCapacity(0)
-	if err := <-started; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-started)
 	takes(true)
 	whole()
 	if err := c.Compare(ctx, c.Nodes[0]); err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDemoCheck plays the demo's own story, and shows that the demo takes its
@@ -25,18 +26,12 @@ func TestDemoCheck(t *testing.T) {
 	t.Logf("\n%s", out)
 
 	c, err := lab.StartDemo(ctx, binary(t), t.TempDir(), 3)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if groups, err := c.Groups(ctx, c.Nodes[0]); err != nil || len(groups) != 2 {
 		t.Errorf("%d groups, want the directory and one mail group: %v", len(groups), err)
 	}
-	if err := c.Nodes[1].Kill(); err != nil {
-		t.Fatal(err)
-	}
-	if err := c.Serve(ctx, c.Nodes[1]); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Nodes[1].Kill())
+	testkit.NoError(t, c.Serve(ctx, c.Nodes[1]))
 	if err := c.Stop(); err != nil {
 		t.Error(err)
 	}
@@ -55,11 +50,7 @@ func TestDemoAgain(t *testing.T) {
 	dir := t.TempDir()
 	for range 2 {
 		c, err := lab.StartDemo(ctx, binary(t), dir, 3)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
+		testkit.NoError(t, c.Stop())
 	}
 }

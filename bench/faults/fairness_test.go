@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -27,12 +28,6 @@ func TestFairness(t *testing.T) {
 	if *fairness == "" {
 		t.Skip("a measurement: run it with -fairness all; see .ci/long fairness")
 	}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	chosen := slices.DeleteFunc(slices.Clone(attacks), func(a attack) bool { return *fairness != "all" && a.name != *fairness })
 	if len(chosen) == 0 {
 		t.Fatalf("no attack is called %q", *fairness)
@@ -41,22 +36,22 @@ func TestFairness(t *testing.T) {
 	if bin == "" {
 		var err error
 		bin, err = lab.Build(ctx, t.TempDir())
-		must(err)
+		testkit.NoError(t, err)
 	}
 	c, err := lab.Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, Plain: true}.Start(ctx)
-	must(err)
-	defer func() { must(c.Stop()) }()
+	testkit.NoError(t, err)
+	defer func() { testkit.NoError(t, c.Stop()) }()
 	group, err := c.AccountGroup(ctx, c.Nodes[0], c.Account.Address)
-	must(err)
+	testkit.NoError(t, err)
 	var a lab.Account
 	for i, g := 0, group+1; g != group; i++ {
 		a = lab.Account{Address: fmt.Sprintf("hostile%d@altmail.example", i), Password: c.Account.Password}
-		must(c.AddAccount(ctx, c.Nodes[0], a))
+		testkit.NoError(t, c.AddAccount(ctx, c.Nodes[0], a))
 		g, err = c.AccountGroup(ctx, c.Nodes[0], a.Address)
-		must(err)
+		testkit.NoError(t, err)
 	}
 	h, err := newHostileUser(ctx, c, a, 10_000)
-	must(err)
+	testkit.NoError(t, err)
 
 	quiet := latencies(t, c, *fairnessTime/2)
 	var wg sync.WaitGroup
@@ -86,9 +81,7 @@ func latencies(t *testing.T, c *lab.Cluster, d time.Duration) (out [3][]time.Dur
 	var sessions []*client.IMAP
 	for _, n := range c.Nodes {
 		s, err := client.DialIMAP(n.IMAP, c.Account.Address, c.Account.Password, time.Minute)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer s.Close()
 		if _, _, err := s.Append("Sent", nil, raw); err != nil {
 			t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestGrowAndShrink changes the members under the load of the fault run, until none of the first six
@@ -21,19 +22,13 @@ func TestGrowAndShrink(t *testing.T) {
 	}
 	t.Logf("seed %d", *seed)
 	bin, err := lab.Build(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r, err := newTrial(Options{Bin: bin, Dir: t.TempDir(), Seed: *seed, Accounts: 2, Sites: true, Faults: []string{"site"}, Progress: t.Output()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	g := relocation{trial: r, t: t, ctx: ctx, hosts: 3}
-	if err := r.runUnderLoad(ctx, g.playStages); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.runUnderLoad(ctx, g.playStages))
 }
 
 // relocation is the state of TestGrowAndShrink.
@@ -48,29 +43,29 @@ type relocation struct {
 func (g *relocation) playStages(ctx context.Context) (err error) {
 	g.c.Launch.Wires = func(int, int) lan.Rule { return lan.Rule{Delay: 10 * time.Millisecond} }
 	g.backup, err = g.c.GrantBackup(ctx, g.c.Dir)
-	g.must(err)
+	g.checkPromises(err)
 	g.checkStage("three nodes")
 
 	for range sites {
 		g.addNode()
 	}
 	g.checkStage("six nodes")
-	g.must(g.field.waitSiteMayFail(ctx))
+	g.checkPromises(g.field.waitSiteMayFail(ctx))
 
 	leader, err := g.c.Leader(ctx, g.c.Nodes[0], 0)
-	g.must(err)
+	g.checkPromises(err)
 	lost, old := g.field.splitBySite(leader.Site)
-	g.must(forAll(lost, (*lab.Node).Kill))
+	g.checkPromises(forAll(lost, (*lab.Node).Kill))
 	g.setNodes(old)
-	g.must(g.answersAgain(ctx))
-	g.must(g.c.PullBackup(ctx, g.backup))
-	g.must(forAll(lost, func(n *lab.Node) error { return g.field.evictNode(ctx, n) }))
+	g.checkPromises(g.answersAgain(ctx))
+	g.checkPromises(g.c.PullBackup(ctx, g.backup))
+	g.checkPromises(forAll(lost, func(n *lab.Node) error { return g.field.evictNode(ctx, n) }))
 	g.checkStage("without " + leader.Site)
 
 	// Each leave begins while the successor may still be copying.
 	for range sites {
 		successor := g.addNode()
-		g.must(g.c.PullBackup(ctx, g.backup))
+		g.checkPromises(g.c.PullBackup(ctx, g.backup))
 		for _, n := range old {
 			if n.Site == successor.Site {
 				g.removeNode(n)
@@ -78,18 +73,18 @@ func (g *relocation) playStages(ctx context.Context) (err error) {
 		}
 	}
 	g.checkStage("three new nodes")
-	g.must(g.field.waitSiteMayFail(ctx))
+	g.checkPromises(g.field.waitSiteMayFail(ctx))
 
 	drill, err := g.c.Run(ctx, "", "backup", "drill", "--repo", g.backup.Repo, "--identity", g.backup.Identity)
-	g.must(err)
+	g.checkPromises(err)
 	if drill.Code != 0 {
 		return fmt.Errorf("the drill has failed: %+v", drill)
 	}
 	return nil
 }
 
-// must ends the test after an error or a violation, and prints the evidence.
-func (g *relocation) must(err error) {
+// checkPromises ends the test after an error or a violation, and prints the evidence.
+func (g *relocation) checkPromises(err error) {
 	g.t.Helper()
 	if err == nil && g.res.Held() {
 		return
@@ -108,25 +103,25 @@ func (g *relocation) addNode() *lab.Node {
 	g.t.Helper()
 	g.hosts++
 	n, err := g.c.Make(g.ctx, fmt.Sprint("node", g.hosts), nil)
-	g.must(err)
+	g.checkPromises(err)
 	g.setNodes(append(g.c.Nodes, n))
-	g.must(g.c.Join(g.ctx, n, g.c.Nodes[0]))
+	g.checkPromises(g.c.Join(g.ctx, n, g.c.Nodes[0]))
 	return n
 }
 
 func (g *relocation) removeNode(n *lab.Node) {
 	g.t.Helper()
 	_, err := g.c.Pipe(g.ctx, n, "", "cluster", "leave")
-	g.must(err)
-	g.must(n.WaitExit(g.ctx))
+	g.checkPromises(err)
+	g.checkPromises(n.WaitExit(g.ctx))
 	g.setNodes(otherNodes(g.c, n))
 }
 
 func (g *relocation) checkStage(name string) {
 	g.t.Helper()
 	_, err := g.healAndVerify(g.ctx)
-	g.must(err)
-	g.must(g.c.PullBackup(g.ctx, g.backup))
+	g.checkPromises(err)
+	g.checkPromises(g.c.PullBackup(g.ctx, g.backup))
 	answered, refused, unknown := g.rec.countOutcomes()
 	g.t.Logf("%s: %d answered, %d refused, %d unknown", name, answered, refused, unknown)
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/emersion/go-imap/v2/imapclient"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestListWithUnsolicitedResponses(t *testing.T) {
@@ -36,9 +38,7 @@ func TestListWithUnsolicitedResponses(t *testing.T) {
 			}()
 			cl := imapclient.New(near, nil)
 			defer cl.Close()
-			if err := cl.WaitGreeting(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, cl.WaitGreeting())
 			_, seen, err := List(cl, "INBOX")
 			got := ""
 			if err != nil {

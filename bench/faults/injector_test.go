@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/bench/faults/check"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestCutOffFromGuests: a node that is cut off is cut off from a guest too,
@@ -27,9 +28,7 @@ func TestCutOffFromGuests(t *testing.T) {
 	if errors.Is(err, os.ErrPermission) || errors.Is(err, os.ErrNotExist) {
 		t.Skipf("no root or no TUN: %v", err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := n.Close(); err != nil {
 			t.Error(err)
@@ -38,15 +37,11 @@ func TestCutOffFromGuests(t *testing.T) {
 	c := &lab.Cluster{Net: n, Launch: lab.Launch{Wires: lan.Nordic}}
 	for _, name := range []string{"a", "b", "c"} {
 		h, err := n.AddHost(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.Nodes = append(c.Nodes, &lab.Node{Name: name, Host: h})
 	}
 	f, err := newField(c, newRecorder(io.Discard))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	f.resetWires()
 	a, b, guest := c.Nodes[0].Host, c.Nodes[1].Host, f.guestHost
 	mend := f.cutWires(f.wiresOf(c.Nodes[0], false, true))
@@ -79,9 +74,7 @@ func TestMend(t *testing.T) {
 	dir := t.TempDir()
 	n := &lab.Node{Name: "a", Config: filepath.Join(dir, "altmail.toml")}
 	f, err := newField(&lab.Cluster{Bin: "false", Nodes: []*lab.Node{n}}, newRecorder(io.Discard))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if err := f.restartExited(n); err != nil {
 		t.Errorf("never started: %v", err)
 	}

@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -68,9 +69,7 @@ func start(t *testing.T, nodes int) *lab.Cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	c, err := lab.StartDemo(ctx, bin, t.TempDir(), nodes)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	stopAtEnd(t, c)
 	return c
 }
@@ -100,21 +99,15 @@ func TestKill(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	group, err := c.AccountGroup(ctx, c.Nodes[0], c.Account.Address)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 
 	boxes := []string{"INBOX"}
 	cl, err := Dial(c.Nodes[0], c.Account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	const writers = 4
 	for i := range writers {
 		box := fmt.Sprintf("writer%d", i)
-		if err := cl.Create(box, nil).Wait(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, cl.Create(box, nil).Wait())
 		boxes = append(boxes, box)
 	}
 	cl.Close()
@@ -184,9 +177,7 @@ func TestKill(t *testing.T) {
 				victim = l
 			}
 		}
-		if err := victim.Kill(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, victim.Kill())
 		killed := time.Now()
 		have = answered.Load()
 		wctx, cancel = context.WithTimeout(ctx, 30*time.Second)
@@ -197,9 +188,7 @@ func TestKill(t *testing.T) {
 		again = append(again, time.Since(killed))
 		t.Logf("round %d: %s killed, answered again after %s", round, victim.Name, again[round].Round(time.Millisecond))
 		wctx, cancel = context.WithTimeout(ctx, time.Minute)
-		if err := c.Serve(wctx, victim); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, c.Serve(wctx, victim))
 		gate.Lock()
 		err := VerifyAt(wctx, c, victim, h, boxes)
 		gate.Unlock()
@@ -213,9 +202,7 @@ func TestKill(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 3); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 3))
 	for _, n := range c.Nodes {
 		if err := VerifyAt(ctx, c, n, h, boxes); err != nil {
 			t.Errorf("at the end, seed %d: %v", *seed, err)
@@ -303,8 +290,6 @@ func writer(ctx context.Context, c *lab.Cluster, h *History, box string, r *rand
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	a, err := ports.Free(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return a[0]
 }

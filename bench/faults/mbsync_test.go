@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // mirror is an mbsync channel between a node and a Maildir.
@@ -29,9 +30,7 @@ func newMirror(t *testing.T, c *lab.Cluster, n *lab.Node) *mirror {
 	need(t, "mbsync")
 	dir := t.TempDir()
 	host, port, err := net.SplitHostPort(n.IMAPS)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	rc := filepath.Join(dir, "mbsyncrc")
 	text := fmt.Sprintf(`IMAPAccount altmail
 Host %s
@@ -60,12 +59,8 @@ Remove Both
 CopyArrivalDate yes
 SyncState *
 `, host, port, c.Account.Address, c.Account.Password, certificate(t, n, dir), filepath.Join(dir, "mail"), filepath.Join(dir, "mail"))
-	if err := os.MkdirAll(filepath.Join(dir, "mail"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(rc, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.MkdirAll(filepath.Join(dir, "mail"), 0o700))
+	testkit.NoError(t, os.WriteFile(rc, []byte(text), 0o600))
 	return &mirror{dir: dir, rc: rc}
 }
 
@@ -82,15 +77,11 @@ func need(t *testing.T, name string) {
 func certificate(t *testing.T, n *lab.Node, dir string) string {
 	t.Helper()
 	c, err := tls.Dial("tcp", n.IMAPS, &tls.Config{InsecureSkipVerify: true}) // to learn it
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	path := filepath.Join(dir, n.Name+".pem")
 	b := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.ConnectionState().PeerCertificates[0].Raw})
-	if err := os.WriteFile(path, b, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(path, b, 0o600))
 	return path
 }
 
@@ -114,9 +105,7 @@ func (m *mirror) files(t *testing.T, box string) []string {
 	var out []string
 	for _, sub := range []string{"cur", "new"} {
 		got, err := filepath.Glob(filepath.Join(m.dir, "mail", box, sub, "*"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		out = append(out, got...)
 	}
 	sort.Strings(out)
@@ -142,8 +131,6 @@ func (m *mirror) snapshot(t *testing.T) string {
 		fmt.Fprintf(&b, "%s %x\n", rel, sha256.Sum256(data))
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return b.String()
 }

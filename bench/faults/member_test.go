@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // addNode makes the configuration of a further node from an existing one's,
@@ -20,13 +21,9 @@ import (
 func addNode(t *testing.T, c *lab.Cluster, name string) *lab.Node {
 	t.Helper()
 	dir := filepath.Join(c.Dir, name)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.MkdirAll(dir, 0o700))
 	b, err := os.ReadFile(c.Nodes[0].Config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	text := strings.ReplaceAll(string(b), c.Nodes[0].Name, name)
 	n := &lab.Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: filepath.Join(dir, "altmail.toml")}
 	// Every loopback address of the file becomes a free one.
@@ -41,9 +38,7 @@ func addNode(t *testing.T, c *lab.Cluster, name string) *lab.Node {
 		}
 		out = append(out, line)
 	}
-	if err := os.WriteFile(n.Config, []byte(strings.Join(out, "\n")), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(n.Config, []byte(strings.Join(out, "\n")), 0o600))
 	section := ""
 	for _, line := range out {
 		if strings.HasPrefix(line, "[") {
@@ -77,17 +72,13 @@ func join(t *testing.T, c *lab.Cluster, n *lab.Node) {
 		}
 	}
 	tok, _, err := c.CLI(ctx, from, "cluster", "invite")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	cmd := exec.CommandContext(ctx, c.Bin, "cluster", "join", "--token-file", "-", "--config", n.Config)
 	cmd.Stdin = strings.NewReader(tok)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("join: %v\n%s", err, out)
 	}
-	if err := c.Serve(ctx, n); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Serve(ctx, n))
 }
 
 // traffic delivers until stop is called, and counts into a history.
@@ -123,19 +114,13 @@ func TestWipedNodeComesBack(t *testing.T) {
 	}
 	stop := traffic(c, h)
 	victim := c.Nodes[2]
-	if err := victim.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.RemoveAll(victim.DataDir); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, victim.Kill())
+	testkit.NoError(t, os.RemoveAll(victim.DataDir))
 	if _, _, err := c.CLI(ctx, c.Nodes[0], "cluster", "evict", victim.Name); err != nil {
 		t.Fatal(err)
 	}
 	join(t, c, victim)
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 3); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 3))
 	stop()
 	for _, n := range c.Nodes {
 		if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
@@ -149,9 +134,7 @@ func TestWipedNodeComesBack(t *testing.T) {
 		t.Error(err)
 	}
 	// It really holds the bodies: alone with one other it serves them.
-	if err := c.Nodes[0].Kill(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Nodes[0].Kill())
 	if err := VerifyAt(ctx, c, victim, h, []string{"INBOX"}); err != nil {
 		t.Error(err)
 	}
@@ -165,13 +148,9 @@ func TestFourthNode(t *testing.T) {
 	h := NewHistory()
 	stop := traffic(c, h)
 	n := addNode(t, c, "node4")
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 4); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 4))
 	s, err := c.Status(ctx, c.Nodes[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, g := range s.Groups {
 		voters := 0
 		for _, r := range g.Replicas {
@@ -189,9 +168,7 @@ func TestFourthNode(t *testing.T) {
 	if _, _, err := c.CLI(ctx, n, "cluster", "leave"); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 3); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 3))
 	awaitCleanExit(t, c, n)
 	// A node that left refuses to start on its old data.
 	out, err := exec.CommandContext(ctx, c.Bin, "serve", "--config", n.Config).CombinedOutput()
@@ -238,15 +215,11 @@ func TestEvicted(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	victim := c.Nodes[2]
-	if err := victim.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, victim.Kill())
 	if _, _, err := c.CLI(ctx, c.Nodes[0], "cluster", "evict", victim.Name); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 2); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 2))
 	cmd := exec.CommandContext(ctx, c.Bin, "serve", "--config", victim.Config)
 	out, err := cmd.CombinedOutput()
 	if err == nil {
@@ -269,9 +242,7 @@ func TestQuorumGuard(t *testing.T) {
 	c := start(t, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	if err := c.Nodes[2].Kill(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Nodes[2].Kill())
 	refused := func(n *lab.Node, args ...string) {
 		t.Helper()
 		_, code, err := c.CLI(ctx, n, args...)
@@ -287,9 +258,7 @@ func TestQuorumGuard(t *testing.T) {
 	if _, _, err := c.CLI(ctx, c.Nodes[0], "cluster", "evict", c.Nodes[2].Name); err != nil {
 		t.Error(err)
 	}
-	if err := c.Nodes[1].Kill(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Nodes[1].Kill())
 	refused(c.Nodes[0], "cluster", "evict", c.Nodes[1].Name)
 	refused(c.Nodes[0], "cluster", "leave")
 	refused(c.Nodes[0], "cluster", "invite")

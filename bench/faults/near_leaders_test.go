@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestNearLeaders moves the founder of a cluster 45 and 50 ms away from the other nodes,
@@ -26,12 +27,6 @@ func TestNearLeaders(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	far := 0
 	wires := func(i, j int) lan.Rule {
 		roundTrip := 7 * time.Millisecond
@@ -44,14 +39,14 @@ func TestNearLeaders(t *testing.T) {
 		return lan.Rule{Delay: roundTrip / 2}
 	}
 	c, err := lab.Launch{Bin: binary(t), Dir: t.TempDir(), Nodes: 3, Seed: *seed, Accounts: 1}.Start(ctx)
-	must(err)
-	defer func() { must(c.Stop()) }()
+	testkit.NoError(t, err)
+	defer func() { testkit.NoError(t, c.Stop()) }()
 	f, err := newField(c, newRecorder(io.Discard))
-	must(err)
+	testkit.NoError(t, err)
 	for far = range 2 {
 		f.setWireRules(wires)
 		begin := time.Now()
-		must(c.Wait(ctx, func() (bool, error) {
+		testkit.NoError(t, c.Wait(ctx, func() (bool, error) {
 			leaders, err := c.Groups(ctx, c.Nodes[2])
 			near := 0
 			for _, n := range leaders {
@@ -62,7 +57,7 @@ func TestNearLeaders(t *testing.T) {
 			return err == nil && near == 4, nil
 		}))
 		status, _, err := c.CLI(ctx, c.Nodes[2], "cluster", "status", "--verbose")
-		must(err)
+		testkit.NoError(t, err)
 		t.Logf("%s leads nothing after %s\n%s", c.Nodes[far].Name, time.Since(begin).Round(time.Second), status)
 		if n := len(regexp.MustCompile(`(?m)^node\d +node\d +\d+\.\d ms$`).FindAllString(status, -1)); n != 3 {
 			t.Errorf("the status has %d round trips", n)
@@ -72,10 +67,10 @@ func TestNearLeaders(t *testing.T) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.Nodes[0].Socket)
 	}}}
 	resp, err := socket.Get("http://altmail/metrics")
-	must(err)
+	testkit.NoError(t, err)
 	defer resp.Body.Close()
 	metrics, err := io.ReadAll(resp.Body)
-	must(err)
+	testkit.NoError(t, err)
 	_, value, _ := strings.Cut(string(metrics), `altmail_cluster_round_trip_seconds{from="node2",to="node3"} `)
 	var seconds float64
 	if _, err := fmt.Sscan(value, &seconds); err != nil || seconds < 0.007 {

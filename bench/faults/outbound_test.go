@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var outboundRounds = flag.Int("outbound.rounds", 3, "rounds of TestOutbound, each with one fault and ten messages")
@@ -54,9 +55,7 @@ func TestOutboundSabotage(t *testing.T) {
 		t.Skip("takes long: -patient; see .ci/long seeded")
 	}
 	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "unclaimed_dot")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, violations := runOutbound(t, bin, 30)
 	t.Logf("%d violations: %v", len(violations), violations[:min(3, len(violations))])
 	if !slices.ContainsFunc(violations, func(v check.Violation) bool { return v.Rule == "claim" || v.Rule == "silence" }) {
@@ -67,39 +66,33 @@ func TestOutboundSabotage(t *testing.T) {
 // runOutbound plays the rounds, waits until the queue is empty and checks the history.
 // It keeps its directory if the test fails.
 func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []check.Violation) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	dir, err := os.MkdirTemp("", "altmail-outbound-")
-	must(err)
+	testkit.NoError(t, err)
 	t.Logf("seed %d, directory %s", *seed, dir)
 	t.Cleanup(func() {
 		if !t.Failed() {
-			must(os.RemoveAll(dir))
+			testkit.NoError(t, os.RemoveAll(dir))
 		}
 	})
 	log, err := os.Create(filepath.Join(dir, "faults.log"))
-	must(err)
+	testkit.NoError(t, err)
 	defer log.Close()
 	rec := newRecorder(log)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute+time.Duration(rounds)*10*time.Second)
 	defer cancel()
 
 	network, err := lan.Open(*seed, slog.New(slog.DiscardHandler))
-	must(err)
-	defer func() { must(network.Close()) }()
+	testkit.NoError(t, err)
+	defer func() { testkit.NoError(t, network.Close()) }()
 	listener, err := net.Listen("tcp", network.Here().Addr.String()+":0")
-	must(err)
+	testkit.NoError(t, err)
 	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 3, Accounts: 3, Seed: *seed, Network: network, Settings: func(string) string {
 		return fmt.Sprintf("[log]\naddresses = \"plain\"\n[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n"+
 			"reply_timeout = %q\nretry = [\"1s\"]\nrecipients_per_day = 0\nnew_recipients_per_day = 0\n", listener.Addr(), replyTimeout)
 	}}.Start(ctx)
-	must(err)
+	testkit.NoError(t, err)
 	stop := sync.OnceValue(c.Stop)
-	defer func() { must(stop()) }()
+	defer func() { testkit.NoError(t, stop()) }()
 	s := &sink{rec: rec, nodes: map[string]string{}, rejected: map[string]bool{}}
 	for _, n := range c.Nodes {
 		s.nodes[n.Host.Addr.String()] = n.Name
@@ -108,9 +101,9 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 	server.ErrorLog = slog.NewLogLogger(slog.NewTextHandler(log, nil), slog.LevelInfo)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
-	defer func() { must(errors.Join(server.Close(), <-served)) }()
+	defer func() { testkit.NoError(t, errors.Join(server.Close(), <-served)) }()
 	f, err := newField(c, rec)
-	must(err)
+	testkit.NoError(t, err)
 
 	h := &check.Outbound{ClaimLife: claimLife}
 	var mu sync.Mutex // guards h.Submissions
@@ -157,22 +150,22 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 		})
 		err := []func(context.Context, *field, *rand.Rand) error{playKill, playStop, playIsolate}[round%3](rctx, f, rng)
 		end()
-		must(err)
+		testkit.NoError(t, err)
 	}
 	faulty := rec.now()
 	clients.Wait()
 	released, err := drainQueue(ctx, c)
-	must(err)
+	testkit.NoError(t, err)
 	h.Bounces, err = readBounces(c)
-	must(err)
-	must(stop()) // the nodes flush their logs
+	testkit.NoError(t, err)
+	testkit.NoError(t, stop()) // the nodes flush their logs
 	h.Log, err = readMailLogs(c, rec.begin)
-	must(err)
+	testkit.NoError(t, err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	h.Dots, h.Rejected, h.Faults = s.dots, s.rejected, rec.history().Faults
 	b, err := json.Marshal(h)
-	must(errors.Join(err, os.WriteFile(filepath.Join(dir, "history.json"), b, 0o600)))
+	testkit.NoError(t, errors.Join(err, os.WriteFile(filepath.Join(dir, "history.json"), b, 0o600)))
 	n, violations := h.Check()
 	t.Logf("%d faults in %.0f s, queue empty %.0f s later; %d submissions, %d dots, %d held entries released; %+v",
 		len(h.Faults), faulty.Seconds(), (rec.now() - faulty).Seconds(), len(h.Submissions), len(h.Dots), released, n)

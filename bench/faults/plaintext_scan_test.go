@@ -23,6 +23,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // canary returns a random word that nothing else contains.
@@ -61,9 +62,7 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	// Nothing a node writes is in clear, membership included.
 	for _, n := range c.Nodes {
 		addr, err := readClusterAddr(n)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		needles = append(needles, Needle{nodeAddress, []byte(addr)})
 	}
 
@@ -82,9 +81,7 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 		sender.Bytes, addr, subject.Bytes, body.Bytes, strings.Repeat(string(body.Bytes)+" ", 50), attached.Bytes,
 		base64.StdEncoding.EncodeToString(bytes.Repeat(append(attached.Bytes, ' '), 20)))
 	for range 20 {
-		if err := client.Deliver(c.Nodes[0].SMTP, false, string(sender.Bytes)+"@example.org", []string{addr}, []byte(mail), answerTime)[0].Err; err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, client.Deliver(c.Nodes[0].SMTP, false, string(sender.Bytes)+"@example.org", []string{addr}, []byte(mail), answerTime)[0].Err)
 	}
 	// The trace keeps refusals, also those that belong to no account.
 	refused := word("refused address")
@@ -99,42 +96,28 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	eight = append(eight, "\r\n"...)
 
 	cl, err := Dial(c.Nodes[1], c.Account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer cl.Close()
-	if err := cl.Create(string(box.Bytes), nil).Wait(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, cl.Create(string(box.Bytes), nil).Wait())
 	if _, _, err := Append(cl, string(box.Bytes), eight); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := cl.Select("INBOX", nil).Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if err := cl.Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.Flag(keyword.Bytes)}}, nil).Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, cl.Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.Flag(keyword.Bytes)}}, nil).Close())
 	if _, err := cl.Copy(imap.SeqSetNum(1, 2, 3), string(box.Bytes)).Wait(); err != nil {
 		t.Fatal(err)
 	}
 	// A transaction that is never finished leaves its message under way.
 	conn, err := net.Dial("tcp", c.Nodes[2].SMTP)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	sc := smtp.NewClient(conn)
-	if err := sc.Mail(string(sender.Bytes)+"@example.org", nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := sc.Rcpt(addr, nil); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, sc.Mail(string(sender.Bytes)+"@example.org", nil))
+	testkit.NoError(t, sc.Rcpt(addr, nil))
 	w, err := sc.Data()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := w.Write([]byte(mail)); err != nil {
 		t.Fatal(err)
 	}
@@ -146,12 +129,8 @@ func settled(t *testing.T, c *lab.Cluster) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := c.WaitHealthy(ctx, c.Nodes[0], len(c.Nodes)); err != nil {
-		t.Fatal(err)
-	}
-	if err := c.Compare(ctx, c.Nodes[0]); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], len(c.Nodes)))
+	testkit.NoError(t, c.Compare(ctx, c.Nodes[0]))
 }
 
 // TestNoise looks for known words in the data directories of a cluster that
@@ -162,16 +141,12 @@ func TestNoise(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	c, err := lab.StartDemo(ctx, bin, dir, 3)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	needles := secrets(t, c)
 	settled(t, c)
 	scan := func(what, path string, atLeast int64, needles []Needle) {
 		found, read, err := Scan(path, needles)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if read < atLeast {
 			t.Errorf("%s: only %d bytes there: the scan proves little", what, read)
 		}
@@ -183,9 +158,7 @@ func TestNoise(t *testing.T) {
 		scan(n.Name+" running", n.DataDir, 100_000, needles)
 	}
 	scan("backup", pullBackup(t, ctx, c), 30_000, needles)
-	if err := c.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Stop())
 	unlogged := slices.DeleteFunc(slices.Clone(needles), func(n Needle) bool { return n.What == clientAddress || n.What == nodeAddress })
 	for _, n := range c.Nodes {
 		scan(n.Name+" stopped", n.DataDir, 100_000, needles)
@@ -201,9 +174,7 @@ func pullBackup(t *testing.T, ctx context.Context, c *lab.Cluster) (repo string)
 	if err == nil {
 		_, _, err = c.CLI(ctx, c.Nodes[0], "backup", "grant", "add", "noise", "--recipient", id.Recipient().String(), "--out", credential)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if out, err := exec.CommandContext(ctx, c.Bin, "backup", "pull", "--logs", "--credential", credential, "--repo", repo).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -220,24 +191,16 @@ func TestNoiseSeesUnsealed(t *testing.T) {
 	for _, bug := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			c, err := lab.StartDemo(ctx, bin, t.TempDir(), 3)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			needles := secrets(t, c)
 			settled(t, c)
-			if err := c.Stop(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, c.Stop())
 			found, _, err := Scan(c.Nodes[0].DataDir, needles)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if len(found) == 0 {
 				t.Errorf("a build with %s is not caught", bug)
 			}
@@ -250,9 +213,7 @@ func TestScan(t *testing.T) {
 	dir := t.TempDir()
 	needle := Needle{"word", []byte("quixoticzephyrword")}
 	for _, f := range append(encodingsOf(needle), Needle{"an address", []byte("somebody@example.org")}) {
-		if err := os.WriteFile(filepath.Join(dir, "x"), append([]byte{0, 1, 200}, f.Bytes...), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, "x"), append([]byte{0, 1, 200}, f.Bytes...), 0o600))
 		found, _, err := Scan(dir, []Needle{needle})
 		if err != nil || len(found) == 0 {
 			t.Errorf("%s: not found (%v)", f.What, err)

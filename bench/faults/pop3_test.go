@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // largeSize exceeds what the sockets between a node and a client can hold, in bytes.
@@ -35,8 +36,8 @@ func TestPOP3Kill(t *testing.T) {
 		names: map[string]string{}, uidls: map[string]string{}, deleted: map[string]bool{},
 	}
 	group, err := c.AccountGroup(ctx, c.Nodes[0], c.Account.Address)
-	m.check(err)
-	m.check(m.deliver(c.Nodes[0], largeSize))
+	testkit.NoError(t, err)
+	testkit.NoError(t, m.deliver(c.Nodes[0], largeSize))
 
 	for _, step := range []struct {
 		name string
@@ -48,7 +49,7 @@ func TestPOP3Kill(t *testing.T) {
 		{"after the answer to QUIT", m.killAfterQUIT},
 	} {
 		for _, role := range []string{"serving follower", "serving leader", "other leader"} {
-			m.check(c.WaitHealthy(ctx, c.Nodes[0], 3))
+			testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 3))
 			m.fillMailbox()
 			m.endWithoutKill()
 			var leader *lab.Node
@@ -71,19 +72,19 @@ func TestPOP3Kill(t *testing.T) {
 			s.Close()
 			m.verifyRunningNodes()
 			stop()
-			m.check(c.Serve(ctx, victim))
+			testkit.NoError(t, c.Serve(ctx, victim))
 			m.login(victim).Close()
 		}
 	}
 	for _, n := range c.Nodes {
 		s := m.login(n)
 		for i := range s.names {
-			m.check(m.retrieve(s, i, func() {}))
+			testkit.NoError(t, m.retrieve(s, i, func() {}))
 		}
 		s.Close()
 	}
-	m.check(c.Compare(ctx, c.Nodes[0]))
-	m.check(c.Check(ctx))
+	testkit.NoError(t, c.Compare(ctx, c.Nodes[0]))
+	testkit.NoError(t, c.Check(ctx))
 }
 
 // maildrop is the model of an INBOX. Messages are known by their names in the History.
@@ -98,13 +99,6 @@ type maildrop struct {
 	deleted      map[string]bool
 	// inDoubt has the messages of each QUIT without +OK. It may still take effect later.
 	inDoubt [][]string
-}
-
-func (m *maildrop) check(err error) {
-	m.Helper()
-	if err != nil {
-		m.Fatal(err)
-	}
 }
 
 // retry repeats a step that may fail during an election.
@@ -160,7 +154,7 @@ func (m *maildrop) endWithoutKill() {
 
 func (m *maildrop) killInRETR(s *pop3Session, victim *lab.Node) {
 	m.markMessages(s)
-	err := m.retrieve(s, 0, func() { m.check(victim.Kill()) })
+	err := m.retrieve(s, 0, func() { testkit.NoError(m, victim.Kill()) })
 	if (err == nil) == (s.node == victim) {
 		m.Fatalf("RETR at %s while %s is killed: %v", s.node.Name, victim.Name, err)
 	}
@@ -168,7 +162,7 @@ func (m *maildrop) killInRETR(s *pop3Session, victim *lab.Node) {
 
 func (m *maildrop) killBeforeQUIT(s *pop3Session, victim *lab.Node) {
 	marked := m.markMessages(s)
-	m.check(victim.Kill())
+	testkit.NoError(m, victim.Kill())
 	if s.node != victim {
 		m.Logf("QUIT: %v", m.quit(s, marked))
 	}
@@ -180,12 +174,12 @@ func (m *maildrop) killInQUIT(s *pop3Session, victim *lab.Node) {
 	killed := make(chan error)
 	time.AfterFunc(time.Duration(m.rng.IntN(2000))*time.Microsecond, func() { killed <- victim.Kill() })
 	m.Logf("QUIT: %v", m.quit(s, marked))
-	m.check(<-killed)
+	testkit.NoError(m, <-killed)
 }
 
 func (m *maildrop) killAfterQUIT(s *pop3Session, victim *lab.Node) {
-	m.check(m.quit(s, m.markMessages(s)))
-	m.check(victim.Kill())
+	testkit.NoError(m, m.quit(s, m.markMessages(s)))
+	testkit.NoError(m, victim.Kill())
 }
 
 // markMessages sends RETR and DELE for six messages, with a RSET after the second, and
@@ -197,11 +191,11 @@ func (m *maildrop) markMessages(s *pop3Session) (marked []string) {
 		if i == 0 || slices.Contains(inDoubt, s.names[i]) {
 			continue
 		}
-		m.check(m.retrieve(s, i, func() {}))
-		m.check(s.Do("DELE %d", i+1))
+		testkit.NoError(m, m.retrieve(s, i, func() {}))
+		testkit.NoError(m, s.Do("DELE %d", i+1))
 		marked = append(marked, s.names[i])
 		if done++; done == 2 {
-			m.check(s.Do("RSET"))
+			testkit.NoError(m, s.Do("RSET"))
 			marked = nil
 		} else if done == 6 {
 			return marked
@@ -227,7 +221,7 @@ func (m *maildrop) quit(s *pop3Session, marked []string) error {
 // the final dot must be the whole message.
 func (m *maildrop) retrieve(s *pop3Session, i int, begun func()) error {
 	m.Helper()
-	m.check(s.Do("RETR %d", i+1))
+	testkit.NoError(m, s.Do("RETR %d", i+1))
 	begun()
 	raw, err := s.ReadText()
 	if name, damage := client.Judge(raw, true); err == nil && (name != s.names[i] || damage != "") {
@@ -253,9 +247,9 @@ func (m *maildrop) login(n *lab.Node) (s *pop3Session) {
 		s, err = dialPOP3(m.ctx, n, m.c.Account)
 		return err
 	})
-	m.check(s.Do("UIDL"))
+	testkit.NoError(m, s.Do("UIDL"))
 	lines, err := s.ReadDotLines()
-	m.check(err)
+	testkit.NoError(m, err)
 	after, listed := m.copyOutcomes(), map[string]bool{}
 	for i, line := range lines {
 		uidl, numbered := strings.CutPrefix(line, fmt.Sprint(i+1, " "))
@@ -299,9 +293,9 @@ func (m *maildrop) readName(s *pop3Session, i int, uidl string) string {
 	if err != nil && slices.Contains(slices.Concat(m.inDoubt...), m.names[uidl]) {
 		return m.names[uidl] // its QUIT has taken effect since this login
 	}
-	m.check(err)
+	testkit.NoError(m, err)
 	header, err := s.ReadText()
-	m.check(err)
+	testkit.NoError(m, err)
 	return subject(header)
 }
 

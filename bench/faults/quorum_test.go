@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // refusedWithin is the time in which a node without a majority must refuse, plus a
@@ -41,9 +42,7 @@ type pulse struct {
 
 func newPulse(t *testing.T, n *lab.Node, a lab.Account) *pulse {
 	cl, err := Dial(n, a)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	p := &pulse{stop: stop, done: make(chan struct{})}
 	go func() {
@@ -115,9 +114,7 @@ func quorumLost(t *testing.T, how string) {
 	sessions := map[string]*imapclient.Client{}
 	for _, command := range []string{"STORE", "APPEND", "CREATE", "STATUS", "LIST", "SELECT"} {
 		cl, err := Dial(left, c.Account)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer cl.Close()
 		if _, err := cl.Select("INBOX", nil).Wait(); err != nil {
 			t.Fatal(err)
@@ -125,9 +122,7 @@ func quorumLost(t *testing.T, how string) {
 		sessions[command] = cl
 	}
 	mirror := newMirror(t, c, left)
-	if err := mirror.run(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, mirror.run(ctx))
 	before := mirror.snapshot(t)
 	pulse := newPulse(t, left, c.Account)
 	defer pulse.end()
@@ -140,9 +135,7 @@ func quorumLost(t *testing.T, how string) {
 		} else {
 			err = errors.Join(n.Signal(syscall.SIGSTOP), c.Wait(ctx, func() (bool, error) { return isHalted(n.PID) }))
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 
 	var steps sync.WaitGroup
@@ -247,9 +240,7 @@ func quorumLost(t *testing.T, how string) {
 		} else {
 			err = n.Signal(syscall.SIGCONT)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	id, raw := h.New("INBOX", 2000)
 	if err := c.Wait(ctx, func() (bool, error) {
@@ -263,9 +254,7 @@ func quorumLost(t *testing.T, how string) {
 	}); err != nil {
 		t.Fatalf("no delivery is answered with a majority back: %v", err)
 	}
-	if err := c.WaitHealthy(ctx, left, 3); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, left, 3))
 	for _, n := range c.Nodes {
 		if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
 			t.Error(err)

@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/check"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -43,9 +44,7 @@ var sets = map[string]string{
 func play(t *testing.T, o Options) *Result {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "altmail-faults-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o.Dir, o.Progress = dir, t.Output()
 	res, err := Run(t.Context(), o)
 	for _, l := range res.Left {
@@ -74,9 +73,7 @@ func TestRun(t *testing.T) {
 	t.Logf("seed %d", *seed)
 	// With the tag faults clocks can be put wrong; nothing else is different.
 	bin, err := lab.Build(t.Context(), t.TempDir(), "faults")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	turn := rand.New(rand.NewPCG(*seed, 0)).IntN(3)
 	run := func(name string, o Options) {
 		turn++
@@ -176,9 +173,7 @@ func TestSabotage(t *testing.T) {
 				t.Skip("takes long: -patient")
 			}
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), c.bug)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			// A run ends at its first violation. That may be of another rule, by
 			// chance, so further seeds get the remaining time.
 			begin := time.Now()

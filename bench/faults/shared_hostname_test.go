@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // awaitRefusal waits until all mail ports of a node refuse connections.
@@ -45,22 +46,16 @@ func TestOneNameThreeAddresses(t *testing.T) {
 	for _, program := range []string{"mbsync", "mutt", "msmtp", "unshare"} {
 		need(t, program)
 	}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	bin, dir := binary(t), t.TempDir()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	ca, err := lab.NewAuthority(dir)
-	must(err)
+	testkit.NoError(t, err)
 	cert, err := ca.Issue(name)
-	must(err)
+	testkit.NoError(t, err)
 	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 3, MailGroups: 1, Seed: *seed, CertFile: cert.CertFile, KeyFile: cert.KeyFile}.Start(ctx)
-	must(err)
-	defer func() { must(c.Stop()) }()
+	testkit.NoError(t, err)
+	defer func() { testkit.NoError(t, c.Stop()) }()
 
 	alone, hosts := c.Nodes[0], ""
 	for _, n := range c.Nodes {
@@ -75,7 +70,7 @@ func TestOneNameThreeAddresses(t *testing.T) {
 		"mbsyncrc": "IMAPStore far\nHost NAME\nUser USER\nPass SECRET\nSSLType IMAPS\nCertificateFile ROOTS\n\n" +
 			"MaildirStore near\nPath ~/mail/\nInbox ~/mail/INBOX\n\nChannel all\nFar :far:\nNear :near:\nPatterns INBOX Sent\nCreate Near\nSyncState *\n",
 	} {
-		must(os.WriteFile(filepath.Join(dir, file), []byte(values.Replace(text)), 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, file), []byte(values.Replace(text)), 0o600))
 	}
 	// The name exists only in the mount namespace of the command.
 	run := func(command string) string {
@@ -102,10 +97,10 @@ func TestOneNameThreeAddresses(t *testing.T) {
 
 	setWires(lan.Rule{Cut: true})
 	begin := time.Now()
-	must(awaitRefusal(ctx, c, alone))
+	testkit.NoError(t, awaitRefusal(ctx, c, alone))
 	t.Logf("the ports were closed after %s", time.Since(begin).Round(time.Millisecond))
 	s, err := c.Status(ctx, alone)
-	must(err)
+	testkit.NoError(t, err)
 	if !s.HasCondition("mail_ports_closed", alone) {
 		t.Errorf("the status reports %q", s.Problems)
 	}
@@ -119,9 +114,9 @@ func TestOneNameThreeAddresses(t *testing.T) {
 	}
 
 	setWires(lan.Rule{})
-	must(c.WaitHealthy(ctx, alone, 3))
+	testkit.NoError(t, c.WaitHealthy(ctx, alone, 3))
 	cl, err := Dial(alone, c.Account)
-	must(err)
+	testkit.NoError(t, err)
 	defer cl.Close()
 	if _, seen, err := List(cl, "INBOX"); err != nil || len(seen) != 2 {
 		t.Errorf("%s has %d messages after the cut; error %v", alone.Name, len(seen), err)

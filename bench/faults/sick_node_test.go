@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/bench/faults/sick"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestSickLeader checks that the service returns while the leader's failure lasts, that another node
@@ -26,9 +27,7 @@ func TestSickLeader(t *testing.T) {
 			continue
 		}
 		t.Run(failure.Name, func(t *testing.T) {
-			if err := checkSickLeader(t, failure); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, checkSickLeader(t, failure))
 		})
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // poisoned is a cluster with the seeded bug "panics".
@@ -28,17 +29,10 @@ type poisoned struct {
 	skipped map[string]bool // names of entries
 }
 
-func (p *poisoned) must(err error) {
-	p.t.Helper()
-	if err != nil {
-		p.t.Fatal(err)
-	}
-}
-
 func (p *poisoned) runOK(n *lab.Node, args ...string) string {
 	p.t.Helper()
 	out, _, err := p.CLI(p.ctx, n, args...)
-	p.must(err)
+	testkit.NoError(p.t, err)
 	return out
 }
 
@@ -59,7 +53,7 @@ func (p *poisoned) awaitOutput(n *lab.Node, text string, args ...string) {
 // findInRunbook returns the arguments of the runbook's command that contains a text.
 func (p *poisoned) findInRunbook(text string) string {
 	page, err := os.ReadFile("../../docs/failures.md")
-	p.must(err)
+	testkit.NoError(p.t, err)
 	_, runbook, _ := strings.Cut(string(page), "\n## An entry stops every node\n")
 	for _, match := range regexp.MustCompile(`(?m)^node1# (?:runuser -u altmail -- )?altmail (.*)$`).FindAllStringSubmatch(runbook, -1) {
 		if strings.Contains(match[1], text) {
@@ -73,7 +67,7 @@ func (p *poisoned) findInRunbook(text string) string {
 // awaitNamedEntry restarts the nodes that end, as systemd does, until one names a new entry.
 func (p *poisoned) awaitNamedEntry(nodes []*lab.Node) (entry string) {
 	advice := regexp.MustCompile(`altmail cluster skip --dry-run (\d+-\d+-\w+)`)
-	p.must(p.Wait(p.ctx, func() (bool, error) {
+	testkit.NoError(p.t, p.Wait(p.ctx, func() (bool, error) {
 		for _, n := range nodes {
 			ended, _ := n.Ended()
 			if !ended {
@@ -85,7 +79,7 @@ func (p *poisoned) awaitNamedEntry(nodes []*lab.Node) (entry string) {
 					return true, nil
 				}
 			}
-			p.must(p.StartNode(p.ctx, n))
+			testkit.NoError(p.t, p.StartNode(p.ctx, n))
 		}
 		return false, nil
 	}))
@@ -97,7 +91,7 @@ func (p *poisoned) awaitNamedEntry(nodes []*lab.Node) (entry string) {
 func (p *poisoned) followRunbook(nodes []*lab.Node, flags ...string) (entry string) {
 	entry = p.awaitNamedEntry(nodes)
 	for _, n := range nodes {
-		p.must(n.Kill())
+		testkit.NoError(p.t, n.Kill())
 	}
 	const exampleEntry, exampleConfirmations = "1-57-9f86d081", "node1=5e0c11aa,node2=07b3d2c4,node3=c8a1f960"
 	fillIn := func(text string, confirmations []string) []string {
@@ -124,9 +118,9 @@ func (p *poisoned) followRunbook(nodes []*lab.Node, flags ...string) (entry stri
 
 func (p *poisoned) startAll() {
 	for _, n := range p.Nodes {
-		p.must(p.StartNode(p.ctx, n))
+		testkit.NoError(p.t, p.StartNode(p.ctx, n))
 	}
-	p.must(p.WaitHealthy(p.ctx, p.Nodes[0], len(p.Nodes)))
+	testkit.NoError(p.t, p.WaitHealthy(p.ctx, p.Nodes[0], len(p.Nodes)))
 }
 
 // deliverTo sends a message to the first account and records the outcome.
@@ -140,10 +134,10 @@ func (p *poisoned) deliverTo(n *lab.Node, size int) (Outcome, error) {
 // verifyAll checks that the replicas are equal and have all acknowledged mail.
 func (p *poisoned) verifyAll() {
 	p.t.Helper()
-	p.must(p.Compare(p.ctx, p.Nodes[0]))
-	p.must(p.Check(p.ctx))
+	testkit.NoError(p.t, p.Compare(p.ctx, p.Nodes[0]))
+	testkit.NoError(p.t, p.Check(p.ctx))
 	for _, n := range p.Nodes {
-		p.must(VerifyAt(p.ctx, p.Cluster, n, p.history, []string{"INBOX"}))
+		testkit.NoError(p.t, VerifyAt(p.ctx, p.Cluster, n, p.history, []string{"INBOX"}))
 	}
 }
 
@@ -153,8 +147,8 @@ func (p *poisoned) grantBackup() (pull func(), restoreAt func(time.Time)) {
 	dir := p.t.TempDir()
 	repo, credential, identity := filepath.Join(dir, "repo"), filepath.Join(dir, "credential"), filepath.Join(dir, "identity")
 	key, err := age.GenerateX25519Identity()
-	p.must(err)
-	p.must(os.WriteFile(identity, []byte(key.String()), 0o600))
+	testkit.NoError(p.t, err)
+	testkit.NoError(p.t, os.WriteFile(identity, []byte(key.String()), 0o600))
 	p.runOK(p.Nodes[0], "backup", "grant", "add", "test", "--recipient", key.Recipient().String(), "--out", credential)
 	pull = func() {
 		out, err := exec.CommandContext(p.ctx, p.Bin, "backup", "pull", "--logs", "--credential", credential, "--repo", repo).CombinedOutput()
@@ -178,15 +172,11 @@ func TestSkipPoisonedEntry(t *testing.T) {
 	const poisonSize = 80_000
 	corrected := binary(t)
 	buggy, err := lab.BuildWithBug(t.Context(), t.TempDir(), "panics")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	c, err := lab.Launch{Bin: buggy, Dir: t.TempDir(), Nodes: 3, Plain: true, MailGroups: 1, Accounts: 2}.Start(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	p := &poisoned{Cluster: c, t: t, ctx: ctx, history: NewHistory(), skipped: map[string]bool{}}
 	defer func() {
 		for _, n := range c.Nodes {
@@ -197,7 +187,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 				t.Logf("--- %s\n%s", n.Name, n.Log(30))
 			}
 		}
-		p.must(c.Stop())
+		testkit.NoError(t, c.Stop())
 	}()
 	first := c.Nodes[0]
 	pull, restoreAt := p.grantBackup()
@@ -206,7 +196,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 	t.Log("a delivery stops every node")
 	for _, n := range c.Nodes {
 		_, err := p.deliverTo(n, 2000)
-		p.must(err)
+		testkit.NoError(t, err)
 	}
 	outcome, _ := p.deliverTo(first, poisonSize)
 	if outcome == Answered {
@@ -226,7 +216,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 			t.Fatalf("the retry at %s: %v", n.Name, err)
 		}
 		_, err = Deliver(n.SMTP, c.Accounts[1].Address, client.Octets("other", 2000))
-		p.must(err)
+		testkit.NoError(t, err)
 	}
 	p.verifyAll()
 
@@ -237,7 +227,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 
 	t.Log("an entry of the directory stops two nodes while the third is off")
 	p.runOK(first, "domain", "add", "poison.example")
-	p.must(c.Nodes[2].Terminate())
+	testkit.NoError(t, c.Nodes[2].Terminate())
 	_, _, err = c.CLI(ctx, first, "domain", "remove", "poison.example")
 	if err == nil {
 		t.Fatal("the poison was acknowledged")
@@ -248,7 +238,7 @@ func TestSkipPoisonedEntry(t *testing.T) {
 
 	t.Log("a panic in a connection leaves the node serving")
 	conn, err := client.Dialer{Timeout: time.Minute, TLS: &tls.Config{InsecureSkipVerify: true}}.IMAP(ctx, first.IMAPS)
-	p.must(err)
+	testkit.NoError(t, err)
 	defer conn.Close()
 	_, err = conn.Do("CHECK")
 	if err == nil || client.Usable(err) {
@@ -260,24 +250,24 @@ func TestSkipPoisonedEntry(t *testing.T) {
 
 	t.Log("the corrected version takes the message")
 	for _, n := range c.Nodes {
-		p.must(n.Terminate())
+		testkit.NoError(t, n.Terminate())
 	}
 	c.Bin = corrected
 	p.startAll()
 	p.runOK(first, strings.Fields(p.findInRunbook("deferred_commands"))...)
 	_, err = p.deliverTo(first, poisonSize)
-	p.must(err)
+	testkit.NoError(t, err)
 	p.verifyAll()
 	p.awaitOutput(first, `"paused": "skip"`, "erasure", "list", "--json")
 	p.runOK(first, append(strings.Fields(p.findInRunbook("erasure resume")), "--yes")...)
 
 	t.Log("a node joins after the skips")
 	joiner, err := c.Make(ctx, "joiner", nil)
-	p.must(err)
+	testkit.NoError(t, err)
 	_, err = c.Pipe(ctx, joiner, p.runOK(first, "cluster", "invite"), "cluster", "join", "--token-file", "-")
-	p.must(err)
+	testkit.NoError(t, err)
 	c.Nodes = append(c.Nodes, joiner)
-	p.must(c.StartNode(ctx, joiner))
-	p.must(c.WaitHealthy(ctx, first, len(c.Nodes)))
+	testkit.NoError(t, c.StartNode(ctx, joiner))
+	testkit.NoError(t, c.WaitHealthy(ctx, first, len(c.Nodes)))
 	p.verifyAll()
 }

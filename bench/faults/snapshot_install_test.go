@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestInstall lets a node join a cluster whose log does not reach back to its
@@ -20,41 +22,29 @@ func TestInstall(t *testing.T) {
 	defer cancel()
 	for _, n := range c.Nodes {
 		b, err := os.ReadFile(n.Config)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		text := strings.Replace(string(b), "[store]\n", "[store]\nlog_entries = 64\n", 1)
 		if text == string(b) {
 			t.Fatal("no [store] in the configuration")
 		}
-		if err := os.WriteFile(n.Config, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := n.Kill(); err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Serve(ctx, n); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(n.Config, []byte(text), 0o600))
+		testkit.NoError(t, n.Kill())
+		testkit.NoError(t, c.Serve(ctx, n))
 	}
 	h := NewHistory()
 	for range 400 {
 		id, raw := h.New("INBOX", 5000)
-		if err := c.Wait(ctx, func() (bool, error) {
+		testkit.NoError(t, c.Wait(ctx, func() (bool, error) {
 			o, err := Deliver(c.Nodes[0].SMTP, c.Account.Address, raw)
 			if o == Unknown {
 				return false, err
 			}
 			h.Done(id, o)
 			return o == Answered, nil
-		}); err != nil {
-			t.Fatal(err)
-		}
+		}))
 	}
 	group, err := c.AccountGroup(ctx, c.Nodes[0], c.Account.Address)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// Until the log has let go of the first of them.
 	if err := c.Wait(ctx, func() (bool, error) {
 		for _, n := range c.Nodes {
@@ -80,9 +70,7 @@ func TestInstall(t *testing.T) {
 	}
 	stop := traffic(c, h)
 	n := addNode(t, c, "node4")
-	if err := c.WaitHealthy(ctx, c.Nodes[0], 4); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.WaitHealthy(ctx, c.Nodes[0], 4))
 	stop()
 	if !strings.Contains(n.Log(2000), "state-installed") {
 		t.Errorf("the new node did not get its state as a whole")
@@ -96,8 +84,6 @@ func TestInstall(t *testing.T) {
 	if out, _, err := c.CLI(ctx, n, "check", "--bodies"); err != nil {
 		t.Errorf("%s: %v\n%s", n.Name, err, out)
 	}
-	if err := n.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, n.Signal(syscall.SIGTERM))
 	awaitCleanExit(t, c, n)
 }

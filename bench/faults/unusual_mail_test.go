@@ -20,6 +20,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // oddMail is mail that stores have choked on. by names the ways in that admit
@@ -86,9 +87,7 @@ func oddMail() map[string]struct {
 func TestOddMail(t *testing.T) {
 	c := start(t, 3)
 	cl, err := Dial(c.Nodes[1], c.Account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer cl.Close()
 	for what, m := range oddMail() {
 		for by := range strings.FieldsSeq(m.by) {

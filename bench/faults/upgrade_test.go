@@ -17,6 +17,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // releasedLevel is the feature level of the program without build tags.
@@ -30,32 +31,22 @@ const nextLevelTag = "nextlevel"
 // mail (P8).
 func TestUpgrade(t *testing.T) {
 	next, err := lab.Build(t.Context(), t.TempDir(), nextLevelTag)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	u := newUpgrade(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	if err := u.replaceAll(ctx, next); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, u.replaceAll(ctx, next))
 	for _, n := range u.Nodes {
 		flagged, err := u.countFlagged(n)
 		if err != nil || flagged == 0 {
 			t.Fatalf("%s has applied no command of the next level: %v", n.Name, err)
 		}
 	}
-	if err := u.clearFlagged(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, u.clearFlagged())
 	for _, n := range u.Nodes {
-		if err := VerifyAt(ctx, u.Cluster, n, u.history, []string{"INBOX"}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, VerifyAt(ctx, u.Cluster, n, u.history, []string{"INBOX"}))
 	}
-	if err := errors.Join(u.Compare(ctx, u.Nodes[0]), u.Check(ctx)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(u.Compare(ctx, u.Nodes[0]), u.Check(ctx)))
 	if err := u.join(ctx, binary(t)); err == nil || !strings.Contains(err.Error(), "too old") {
 		t.Errorf("join with a program of the lower level: %v", err)
 	}
@@ -67,9 +58,7 @@ func TestUpgradeSabotage(t *testing.T) {
 		t.Skip("each seeded bug needs a build: .ci/long seeded")
 	}
 	next, err := lab.BuildWithBug(t.Context(), t.TempDir(), "early_level", nextLevelTag)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	u := newUpgrade(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -99,9 +88,7 @@ func newUpgrade(t *testing.T) *upgrade {
 		}
 	})
 	for _, n := range u.Nodes {
-		if err := u.connect(n); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, u.connect(n))
 	}
 	return u
 }

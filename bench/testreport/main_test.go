@@ -3,6 +3,8 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestReport(t *testing.T) {
@@ -24,9 +26,7 @@ FAIL c [setup failed]
 {"Action":"fail","Package":"b"}
 `
 	var out, results strings.Builder
-	if err := writeReport(strings.NewReader(in), &out, &results); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, writeReport(strings.NewReader(in), &out, &results))
 	want := "c.go:1: syntax error\nFAIL c [setup failed]\nok a\ngot 1, want 2\npanic: test timed out\nFAIL b\n"
 	if out.String() != want {
 		t.Errorf("printed:\n%s", &out)

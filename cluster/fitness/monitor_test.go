@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cluster/transport"
 )
 
@@ -441,10 +441,8 @@ func FuzzReport(f *testing.F) {
 		Slow:  all[:1],
 	}
 	encoded, err := sample.encode(256)
-	if err != nil {
-		f.Fatal(err)
-	}
-	goldentest.Check(f, "testdata/probe.golden", encoded)
+	testkit.NoError(f, err)
+	testkit.CheckGolden(f, "testdata/probe.golden", encoded)
 	f.Add(encoded)
 	f.Add(bytes.Repeat([]byte{' '}, maxReport+1))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // BenchmarkPropose measures proposals of 300 bytes on three nodes with fsync,
@@ -78,9 +79,7 @@ func (w *world) notices() (sum uint64) {
 // machine steadier than the time that passed.
 func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
@@ -114,9 +113,7 @@ func BenchmarkFollowerApply(b *testing.B) {
 			b.ResetTimer()
 			for range b.N {
 				out, err := l.g.Propose(ctx, cluster.Proposal{Op: newOp(), Command: []byte("set k v")})
-				if err != nil {
-					b.Fatal(err)
-				}
+				testkit.NoError(b, err)
 				at := time.Now()
 				took := make(chan time.Duration, len(f))
 				for _, n := range f {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestFound: a group goes on with a state that came from elsewhere, above its
@@ -15,27 +16,21 @@ func TestFound(t *testing.T) {
 	w.start()
 	n := w.nodes[0]
 	for i := range 30 {
-		n.must("append k %d", i)
+		n.proposeOK("append k %d", i)
 	}
 	want := n.m.Get("k")
 	index, term, err := n.m.Sync()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	n.kill()
 	if err := Found(n.options()); !errors.Is(err, cluster.ErrRefused) {
 		t.Fatalf("over a log: %v", err)
 	}
-	if err := os.RemoveAll(n.dir); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.RemoveAll(n.dir))
 	for range 2 { // as after a crash
-		if err := Found(n.options()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, Found(n.options()))
 	}
 	n.open(false, false)
-	out := n.must("append k last")
+	out := n.proposeOK("append k last")
 	if out.Index <= index {
 		t.Fatalf("a new entry at %d, the state was at %d", out.Index, index)
 	}
@@ -47,5 +42,5 @@ func TestFound(t *testing.T) {
 	}
 	n.kill()
 	n.open(false, false)
-	n.must("set end 1")
+	n.proposeOK("set end 1")
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestChaos runs writers and readers on all nodes while nodes are killed and
@@ -20,7 +20,7 @@ import (
 // more than once, and the states are equal; no read index ever missed an
 // answered append. GROUPTEST_CHAOS gives the seconds, GROUPTEST_SEED the seed.
 func TestChaos(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	length := 2 * time.Second
 	if s, err := strconv.Atoi(os.Getenv("GROUPTEST_CHAOS")); err == nil {
 		length = time.Duration(s) * time.Second
@@ -191,7 +191,7 @@ func TestChaos(t *testing.T) {
 	close(stop)
 	wg.Wait()
 	w.net.Heal()
-	w.leader().must("set end 1")
+	w.leader().proposeOK("set end 1")
 	w.same()
 	count := map[string]int{}
 	for _, k := range strings.Split(w.nodes[0].m.Get("log"), ",") {

@@ -108,7 +108,7 @@ func skewClocks(offset time.Duration, nodes ...*testNode) {
 func (w *world) entryLead() time.Duration {
 	w.t.Helper()
 	l := w.leader()
-	l.must("set a 1")
+	l.proposeOK("set a 1")
 	return time.Until(time.UnixMilli(int64(l.m.Time())))
 }
 

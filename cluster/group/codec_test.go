@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func sampleEntry() cluster.Entry {
@@ -40,9 +41,7 @@ func TestGoldenFormats(t *testing.T) {
 		t.Errorf("pair report: %+v, %x, %v", p, rest, err)
 	}
 	if os.Getenv("UPDATE_GOLDEN") != "" {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(path, []byte(got), 0o644))
 	}
 	b, err := os.ReadFile(path)
 	if err != nil || string(b) != got {
@@ -50,9 +49,7 @@ func TestGoldenFormats(t *testing.T) {
 	}
 	f := strings.Fields(string(b))
 	raw, err := hex.DecodeString(f[1])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if d, err := decodeEntry(raw); err != nil || !reflect.DeepEqual(d, e) {
 		t.Fatalf("%+v, %v", d, err)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func (n *testNode) check() error {
@@ -22,12 +23,10 @@ func TestCheckFollower(t *testing.T) {
 	w.start()
 	l, f := w.leader(), w.followers()[1]
 	for i := range 50 {
-		l.must("set k%d %d", i, i)
+		l.proposeOK("set k%d %d", i, i)
 	}
 	w.same()
-	if err := l.check(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.check())
 	if c := l.g.Status().Check; !c.Majority || c.Agree != 3 || c.Differ != 0 {
 		t.Fatalf("equal states: %+v", c)
 	}
@@ -48,30 +47,24 @@ func TestCheckFollower(t *testing.T) {
 			}
 		}
 	}()
-	if err := l.check(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.check())
 	w.eventually("the repair", func() bool { return f.alarmed(AlarmRepaired) })
 	if !f.alarmed(AlarmDiverged) {
 		t.Fatal("no alarm")
 	}
 	close(stop)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-done)
 	w.same()
 	if got := f.m.Get("k7"); got != "7" {
 		t.Fatalf("k7 is %q", got)
 	}
-	if err := w.leader().check(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.leader().check())
 	if c := w.leader().g.Status().Check; c.Agree != 3 {
 		t.Fatalf("after the repair: %+v", c)
 	}
 	f.kill()
 	f.open(false, false)
-	f.must("set end 1")
+	f.proposeOK("set end 1")
 	w.same()
 }
 
@@ -82,7 +75,7 @@ func TestCheckLeader(t *testing.T) {
 	w.start()
 	l := w.leader()
 	for i := range 50 {
-		l.must("set k%d %d", i, i)
+		l.proposeOK("set k%d %d", i, i)
 	}
 	w.same()
 	l.m.Corrupt("k7", "rotten")
@@ -94,7 +87,7 @@ func TestCheckLeader(t *testing.T) {
 		}
 		return l.alarmed(AlarmRepaired)
 	})
-	w.leader().must("set end 1")
+	w.leader().proposeOK("set end 1")
 	w.same()
 	for _, n := range w.nodes {
 		if got := n.m.Get("k7"); got != "7" {
@@ -112,13 +105,11 @@ func TestCheckNoMajority(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	l := w.leader()
-	l.must("set k 1")
+	l.proposeOK("set k 1")
 	w.same()
 	w.nodes[0].m.Corrupt("k", "x")
 	w.nodes[1].m.Corrupt("k", "y")
-	if err := l.check(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.check())
 	if !l.alarmed(AlarmNoMajority) || !l.g.Status().ReadOnly {
 		t.Fatalf("no alarm: %+v", l.g.Status().Check)
 	}
@@ -141,15 +132,13 @@ func TestCheckNoMajorityEnds(t *testing.T) {
 			tune.CheckEvery = every
 			w := newWorld(t, 3, tune)
 			w.start()
-			w.leader().must("set k 1")
+			w.leader().proposeOK("set k 1")
 			f := w.followers()[0]
 			f.g.checks.readOnly.Store(true) // as when it led and found three states
 			if name == "leads" {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				defer cancel()
-				if err := w.leader().g.TransferLeadership(ctx, f.id); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, w.leader().g.TransferLeadership(ctx, f.id))
 			}
 			w.eventually("end of the alarm", func() bool { return !f.g.Status().ReadOnly })
 		})
@@ -163,13 +152,11 @@ func TestCheckUnknown(t *testing.T) {
 	w := newWorld(t, 3, tune)
 	w.start()
 	l, f := w.leader(), w.followers()
-	l.must("set k 1")
+	l.proposeOK("set k 1")
 	w.same()
 	f[0].kill()
 	l.m.Corrupt("k", "x")
-	if err := l.check(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.check())
 	if l.alarmed(AlarmNoMajority) || l.alarmed(AlarmDiverged) || f[1].alarmed(AlarmDiverged) {
 		t.Fatal("two of three that differ proved something")
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/logstore"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestFullLeaderYields: a leader that cannot store bodies, or whose state waits for
@@ -31,7 +31,7 @@ func TestFullLeaderYields(t *testing.T) {
 		l.freed.Store(false)
 		fill(l)
 		w.eventually("another leader", func() bool { return others[0].g.IsLeader() || others[1].g.IsLeader() })
-		others[0].must("set a 1")
+		others[0].proposeOK("set a 1")
 		l.full.Store(false)
 		l.freed.Store(true)
 		w.eventually("the end of the wait", func() bool { return l.space.Waited() == 0 })
@@ -40,13 +40,13 @@ func TestFullLeaderYields(t *testing.T) {
 
 // TestFullDiskIsNoHang: a log write that waits for space does not end the process.
 func TestFullDiskIsNoHang(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	tune := fastTuning()
 	tune.ExitAfter = slowness * 500 * time.Millisecond
 	w := newWorld(t, 1, tune)
 	n := w.nodes[0]
 	n.open(true, true)
-	n.must("set a 1")
+	n.proposeOK("set a 1")
 	n.setFault(func(logstore.Op) error {
 		n.setFault(nil)
 		return n.space.Retry(func() error {
@@ -56,7 +56,7 @@ func TestFullDiskIsNoHang(t *testing.T) {
 			return nil
 		})
 	})
-	n.must("set b 1")
+	n.proposeOK("set b 1")
 	if errs := n.fatals(); len(errs) > 0 {
 		t.Fatal(errs)
 	}

@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestForwardFromAfar: a proposal makes one log entry at any distance, also if the
 // leader answers that it is pending and completes it before the follower asks again.
 func TestForwardFromAfar(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	tune := fastTuning()
 	tune.Heartbeat, tune.CallWait = 2*time.Second, time.Minute // no election or timeout on a busy machine
 	w := newWorld(t, 3, tune)
@@ -68,10 +68,10 @@ func TestLeaderPortClosed(t *testing.T) {
 			}
 			w.within(20*time.Second, "other leader", func() bool { return followers[0].g.IsLeader() || followers[1].g.IsLeader() })
 			for _, f := range followers {
-				f.must("set a 1")
+				f.proposeOK("set a 1")
 			}
 			if shutOut == 1 {
-				l.must("set a 2") // the third node leads, because all can call it
+				l.proposeOK("set a 2") // the third node leads, because all can call it
 			}
 		})
 	}
@@ -96,7 +96,7 @@ func TestFollowerCannotCall(t *testing.T) {
 // TestReady: knowing a leader is not enough. The node must reach it, and the leader
 // must accept and commit changes.
 func TestReady(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	tune := fastTuning()
 	tune.Health, tune.Probe = time.Hour, time.Hour // the leader stays
 	w := newWorld(t, 3, tune)

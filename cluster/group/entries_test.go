@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestEntries: each member gives the log as it was applied, the same on all, for as
@@ -16,22 +17,20 @@ func TestEntries(t *testing.T) {
 	w.start()
 	var last uint64
 	for i := range 20 {
-		last = w.nodes[i%3].must("append k %d", i).Index
+		last = w.nodes[i%3].proposeOK("append k %d", i).Index
 	}
 	w.same()
 	var first []string
 	for _, n := range w.nodes {
 		var got []string
 		commands := 0
-		if err := n.g.Entries(t.Context(), 1, last, func(e *cluster.Entry) error {
+		testkit.NoError(t, n.g.Entries(t.Context(), 1, last, func(e *cluster.Entry) error {
 			got = append(got, fmt.Sprintf("%d %d %d %d %x %s", e.Index, e.Term, e.Kind, e.Time, e.Op, e.Command))
 			if e.Kind == cluster.KindCommand {
 				commands++
 			}
 			return nil
-		}); err != nil {
-			t.Fatal(err)
-		}
+		}))
 		if first == nil {
 			first = got
 		}
@@ -49,12 +48,8 @@ func TestEntries(t *testing.T) {
 		t.Errorf("the caller's error: %v", err)
 	}
 	// Truncated entries are reported as missing.
-	if err := n.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.g.store.DeleteRange(1, 5); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, n.g.raft.Load().Snapshot().Error())
+	testkit.NoError(t, n.g.store.DeleteRange(1, 5))
 	for from := uint64(1); from <= 5; from++ {
 		if err := n.g.Entries(t.Context(), from, last, none); !errors.Is(err, cluster.ErrNotHere) {
 			t.Errorf("from %d, which is dropped: %v", from, err)

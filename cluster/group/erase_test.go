@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/group/grouptest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestLostState: a member with a lost state and an intact log keeps its vote and id, and fetches
@@ -15,18 +16,16 @@ func TestLostState(t *testing.T) {
 	w.start()
 	f := w.followers()[0]
 	for i := range 300 {
-		f.must("append k%d %d", i%7, i)
+		f.proposeOK("append k%d %d", i%7, i)
 	}
 	w.same()
-	if err := f.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.g.raft.Load().Snapshot().Error())
 	f.kill()
 	f.m = grouptest.NewMachine()
-	w.leader().must("set while 1")
+	w.leader().proposeOK("set while 1")
 	f.open(false, false)
 	w.eventually("the state", func() bool { return f.alarmed(AlarmRepaired) })
-	f.must("set after 1")
+	f.proposeOK("set after 1")
 	w.same()
 	if f.alarmed(AlarmInstalled) || len(f.fatals()) > 0 {
 		t.Errorf("it took an install, or failed: %v", f.fatals())
@@ -34,7 +33,7 @@ func TestLostState(t *testing.T) {
 	// It is complete again: a restart finds nothing to do.
 	f.kill()
 	f.open(false, false)
-	f.must("set end 1")
+	f.proposeOK("set end 1")
 	w.same()
 }
 
@@ -44,10 +43,8 @@ func TestLostStateOldMarker(t *testing.T) {
 	w := newWorld(t, 2, shortLogs())
 	w.start()
 	f := w.followers()[0]
-	f.must("set before 1")
-	if err := f.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	f.proposeOK("set before 1")
+	testkit.NoError(t, f.g.raft.Load().Snapshot().Error())
 	n := w.add(2)
 	n.open(true, false)
 	w.join(n)
@@ -57,11 +54,9 @@ func TestLostStateOldMarker(t *testing.T) {
 	}
 	w.eventually("the removal", func() bool { return w.leader().g.Remove(t.Context(), old.id, true) == nil })
 	w.eventually("a member that knows", func() bool { return len(f.g.Configuration()) == 2 })
-	if err := old.g.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, old.g.Close())
 	old.g = nil
-	f.must("set after 1")
+	f.proposeOK("set after 1")
 	f.kill()
 	f.m = grouptest.NewMachine()
 	f.open(false, false)
@@ -72,7 +67,7 @@ func TestLostStateOldMarker(t *testing.T) {
 	} else if _, in := findNode(conf, old.id); in {
 		t.Errorf("one that was removed is among the members of %d", at)
 	}
-	f.must("set end 1")
+	f.proposeOK("set end 1")
 	w.same()
 }
 
@@ -83,17 +78,15 @@ func TestLostStateBehind(t *testing.T) {
 	w.start()
 	f := w.followers()[0]
 	for i := range 20 {
-		f.must("append k %d", i)
+		f.proposeOK("append k %d", i)
 	}
 	w.same()
-	if err := f.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.g.raft.Load().Snapshot().Error())
 	w.leaveBehind(f)
 	f.m = grouptest.NewMachine()
 	f.open(false, false)
 	w.within(20*time.Second, "state", func() bool { return !f.g.lost.Load() })
-	f.must("set after 1")
+	f.proposeOK("set after 1")
 	w.same()
 }
 
@@ -107,7 +100,7 @@ func TestQuietLogIsErased(t *testing.T) {
 	w.start()
 	index := uint64(0)
 	for i := range 5 {
-		index = w.leader().must("set secret %d", i).Index
+		index = w.leader().proposeOK("set secret %d", i).Index
 	}
 	w.eventually("the end of the entries", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -118,18 +111,14 @@ func TestQuietLogIsErased(t *testing.T) {
 		}
 		gone := true
 		for _, n := range w.nodes {
-			if err := n.g.Trim(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, n.g.Trim())
 			first, err := n.g.store.FirstIndex()
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			gone = gone && first > index
 		}
 		return gone
 	})
-	w.leader().must("set after 1")
+	w.leader().proposeOK("set after 1")
 	w.same()
 	for _, n := range w.nodes {
 		if n.alarmed(AlarmInstalled) {
@@ -144,15 +133,13 @@ func TestClockWasAhead(t *testing.T) {
 	w := newWorld(t, 1, fastTuning())
 	w.start()
 	g := w.nodes[0].g
-	if err := g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, g.raft.Load().Snapshot().Error())
 	m, ok := g.snaps.Newest()
 	m.Taken = time.Now().AddDate(1, 0, 0)
 	if err := g.snaps.Put(m); err != nil || !ok {
 		t.Fatal(ok, err)
 	}
-	w.nodes[0].must("set secret 1")
+	w.nodes[0].proposeOK("set secret 1")
 	if due, err := g.isMarkerDue(g.trailingEntries()); err != nil || !due {
 		t.Errorf("no marker is due, %v", err)
 	}

@@ -19,10 +19,10 @@ func TestFailover(t *testing.T) {
 	for i := range rounds {
 		l := w.leader()
 		survivor := w.followers()[i%2]
-		survivor.must("set before %d", i)
+		survivor.proposeOK("set before %d", i)
 		start := time.Now()
 		l.kill()
-		survivor.must("set after %d", i)
+		survivor.proposeOK("set after %d", i)
 		took = append(took, time.Since(start))
 		l.open(false, false)
 		w.same()

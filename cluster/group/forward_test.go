@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	port "altmail.se/altmail/cluster/transport"
 )
 
@@ -56,7 +56,7 @@ func TestForwardNotSent(t *testing.T) {
 // TestForwardPending: a pending proposal may take effect although the leader becomes
 // unreachable, so a refusal of the next attempt is not final.
 func TestForwardPending(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, 3, fastTuning())
 	var mine atomic.Bool
 	var asked, happened atomic.Int32

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func body(i byte) cluster.BodyRef { return cluster.BodyRef{ID: cluster.BodyID{i, 1}, Size: uint32(i)} }
@@ -23,7 +23,7 @@ const heldHeartbeat = slowness * 600 * time.Millisecond
 // TestGateHoldsAppends: an entry is acknowledged only by nodes that have its
 // bodies; heartbeats go on meanwhile, so nobody elects.
 func TestGateHoldsAppends(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	tune := fastTuning()
 	tune.GateWait, tune.Heartbeat = 100*time.Millisecond, heldHeartbeat
 	w := newWorld(t, 3, tune)
@@ -84,7 +84,7 @@ func TestGateEndsWithCommit(t *testing.T) {
 // TestTransferBehindAppend: a transfer target that has not answered because of an
 // append in flight is not asked again until the append ends. Raft would block.
 func TestTransferBehindAppend(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w, l, f := patient(t)
 	if _, err := l.proposeOp(200*time.Millisecond, withBodies(body(1))); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Fatal(err)
@@ -119,7 +119,7 @@ func TestGateOnLeader(t *testing.T) {
 			done <- err
 		}()
 		for i := range 20 {
-			n.must("set other%d 1", i)
+			n.proposeOK("set other%d 1", i)
 		}
 		select {
 		case err := <-done:
@@ -129,9 +129,7 @@ func TestGateOnLeader(t *testing.T) {
 		for _, o := range w.nodes {
 			o.gate.Put(p.Bodies[0].ID)
 		}
-		if err := <-done; err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, <-done)
 	}
 }
 
@@ -186,6 +184,6 @@ func TestRoom(t *testing.T) {
 		if _, err := n.proposeOp(2*time.Second, withBodies(body(1))); !errors.Is(err, cluster.ErrNoSpace) {
 			t.Fatalf("two full disks of three, on node %d: %v", n.i, err)
 		}
-		n.must("set without 1")
+		n.proposeOK("set without 1")
 	}
 }

@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestThreeNodes(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	for i, n := range w.nodes {
-		out := n.must("set k%d v%d", i, i)
+		out := n.proposeOK("set k%d v%d", i, i)
 		if out.Index == 0 || string(out.Value) != "v"+string(rune('0'+i)) {
 			t.Fatalf("node %d: outcome %+v", i, out)
 		}
@@ -37,12 +38,10 @@ func TestThreeNodes(t *testing.T) {
 func TestSingleNode(t *testing.T) {
 	w := newWorld(t, 1, fastTuning())
 	w.nodes[0].open(true, true)
-	w.nodes[0].must("set a 1")
+	w.nodes[0].proposeOK("set a 1")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	if err := w.nodes[0].g.ReadIndex(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.nodes[0].g.ReadIndex(ctx))
 }
 
 func TestNoLeaderIsUnavailable(t *testing.T) {
@@ -62,7 +61,7 @@ func TestRestart(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	for i := range 20 {
-		w.nodes[i%3].must("append k %d", i)
+		w.nodes[i%3].proposeOK("append k %d", i)
 	}
 	for _, n := range w.nodes {
 		n.kill()
@@ -70,11 +69,9 @@ func TestRestart(t *testing.T) {
 	for _, n := range w.nodes {
 		n.open(false, false)
 	}
-	w.nodes[1].must("append k last")
+	w.nodes[1].proposeOK("append k last")
 	w.same()
-	if err := w.nodes[1].g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.nodes[1].g.raft.Load().Snapshot().Error())
 	if e, err := w.nodes[1].g.OldestLogKey(); err != nil || e != 1 {
 		t.Fatalf("oldest log key %d, %v", e, err)
 	}

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestGuardTransportType: the transport must have RequestPreVote, or raft silently
@@ -92,7 +93,7 @@ func deposed(t *testing.T, fast bool) bool {
 		}
 		return old.g.IsLeader()
 	})
-	old.must("set a 1")
+	old.proposeOK("set a 1")
 	w.same()
 	term := old.g.term()
 	close(cut)
@@ -106,7 +107,7 @@ func deposed(t *testing.T, fast bool) bool {
 		}
 		return false
 	})
-	next.must("set b new-leader")
+	next.proposeOK("set b new-leader")
 	w.eventually("a heartbeat at the old leader", func() bool { return old.g.term() > term })
 	fut := old.g.raft.Load().ApplyLog(raft.Log{Data: appendEntry(nil, &cluster.Entry{
 		Kind: cluster.KindCommand, Op: newOp(), Command: []byte("set x deposed"),
@@ -121,7 +122,7 @@ func deposed(t *testing.T, fast bool) bool {
 		took = true // it sits in the log
 	}
 	close(heal)
-	next.must("set c 3")
+	next.proposeOK("set c 3")
 	w.eventually("the old leader applies", func() bool { return old.m.Get("c") == "3" })
 	if !took {
 		w.same()
@@ -136,11 +137,9 @@ func deposed(t *testing.T, fast bool) bool {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
-		if err := next.g.Check(ctx); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, next.g.Check(ctx))
 		w.eventually("the repair", func() bool { return old.alarmed(AlarmRepaired) })
-		next.must("set d 4")
+		next.proposeOK("set d 4")
 		w.same()
 		if got := old.m.Get("x"); got != "" {
 			t.Fatalf("x is %q after the repair", got)
@@ -215,7 +214,7 @@ func TestGuardDiskHang(t *testing.T) {
 	w := newWorld(t, 3, tune)
 	w.start()
 	l := w.leader()
-	l.must("set a 1")
+	l.proposeOK("set a 1")
 	release := make(chan struct{})
 	l.setFault(func(op logstore.Op) error {
 		if op == logstore.OpStoreLogs {
@@ -237,7 +236,7 @@ func TestGuardDiskHang(t *testing.T) {
 	}
 	for _, n := range w.nodes {
 		if n != l {
-			n.must("set b%d 2", n.i)
+			n.proposeOK("set b%d 2", n.i)
 		}
 	}
 	l.setFault(nil)
@@ -254,7 +253,7 @@ func TestGuardDiskExit(t *testing.T) {
 	w := newWorld(t, 1, tune)
 	n := w.nodes[0]
 	n.open(true, true)
-	n.must("set a 1")
+	n.proposeOK("set a 1")
 	release := make(chan struct{})
 	n.setFault(func(op logstore.Op) error { <-release; return nil })
 	go n.propose(time.Second, "set hang 1")
@@ -301,7 +300,7 @@ func TestGuardStoreError(t *testing.T) {
 		n.setFault(nil)
 		n.kill()
 		n.open(false, false)
-		w.leader().must("set a%d 1", n.i)
+		w.leader().proposeOK("set a%d 1", n.i)
 		w.same()
 		n.mu.Lock()
 		n.fatal = nil
@@ -317,7 +316,7 @@ func TestGuardReplay(t *testing.T) {
 	n := w.nodes[0]
 	n.open(true, true)
 	for i := range 50 {
-		n.must("append k %d", i)
+		n.proposeOK("append k %d", i)
 	}
 	want := n.m.Get("k")
 	for _, crash := range []bool{true, false, true} {
@@ -349,21 +348,15 @@ func TestGuardStateAhead(t *testing.T) {
 	w := newWorld(t, 1, fastTuning())
 	n := w.nodes[0]
 	n.open(true, true)
-	n.must("set a 1")
+	n.proposeOK("set a 1")
 	st, err := n.m.Stage(1000, 2)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := st.Install(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, st.Install())
 	if out, err := n.propose(time.Second, "set b 1"); err == nil {
 		t.Fatalf("a skipped entry completed a proposal: %+v", out)
 	}
 	w.eventually("the fatal call", func() bool { return len(n.fatals()) == 1 })
-	if err := n.g.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, n.g.Close())
 	o := n.options()
 	if _, err := Open(o); !errors.Is(err, ErrDamaged) {
 		t.Fatalf("a log that ends below the state was opened: %v", err)
@@ -374,13 +367,9 @@ func TestGuardStateAhead(t *testing.T) {
 func openBareStore(t *testing.T) *logstore.Store {
 	t.Helper()
 	j, err := journal.Open(vfs.NewMem(), "journal", journal.Options{Fatal: func(err error) { t.Error(err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := logstore.Open(logstore.Options{Dir: t.TempDir(), Keys: bareKeys{}, Journal: j, Create: true, NoSync: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := errors.Join(s.Close(), j.Close()); err != nil {
 			t.Error(err)

@@ -10,7 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/logstore"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // runSimulated runs a test with three nodes that are 20 ms apart, on a simulated clock and with the
@@ -65,9 +65,9 @@ func TestSickLeaderIsReplaced(t *testing.T) {
 				for _, f := range followers {
 					harm(l, f, &losesEntries[l.i])
 				}
-				followers[0].must("set a 1")
+				followers[0].proposeOK("set a 1")
 				w.within(10*time.Second-time.Since(begun), "other leader", func() bool { return w.leader() != l })
-				followers[1].must("set a 2")
+				followers[1].proposeOK("set a 2")
 				if took := time.Since(begun); took > 10*time.Second {
 					w.t.Errorf("the others serve after %s", took)
 				}
@@ -90,7 +90,7 @@ func TestEquallySlowNodesKeepTheirLeader(t *testing.T) {
 			w.net.SetDistance(n.id, w.nodes[(i+1)%3].id, 200*time.Millisecond)
 		}
 		for range 200 {
-			l.must("set a 1")
+			l.proposeOK("set a 1")
 		}
 		if l.g.term() != term {
 			w.t.Errorf("the term went from %d to %d", term, l.g.term())
@@ -145,13 +145,13 @@ func TestSickLeaderIsBetterThanNone(t *testing.T) {
 		term := l.g.term()
 		l.full.Store(true)
 		w.eventually("second term of the sick node", func() bool { return l.g.leadingTerm() > term })
-		followers[0].must("set a 1")
+		followers[0].proposeOK("set a 1")
 	})
 }
 
 // TestElectionOnSlowDisks lets each vote take longer than the usual election timeout.
 func TestElectionOnSlowDisks(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	const syncTime = 250 * time.Millisecond
 	w := newWorld(t, 3, fastTuning())
 	w.start()
@@ -165,5 +165,5 @@ func TestElectionOnSlowDisks(t *testing.T) {
 		})
 	}
 	l.kill()
-	followers[0].must("set a 1")
+	followers[0].proposeOK("set a 1")
 }

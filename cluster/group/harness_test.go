@@ -20,7 +20,7 @@ import (
 	"altmail.se/altmail/cluster/host/diskfull"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // testGroup is the group of all tests.
@@ -109,9 +109,7 @@ func (n *testNode) options() Options {
 	n.peers = n.w.net.Node(n.id)
 	n.router = NewRouter(n.peers)
 	s, err := n.peers.Stream(testGroup)
-	if err != nil {
-		n.w.t.Fatal(err)
-	}
+	testkit.NoError(n.w.t, err)
 	n.stream = &faultyStream{StreamLayer: s}
 	n.openJournal()
 	log := slog.New(slog.DiscardHandler)
@@ -353,7 +351,7 @@ func (w *world) eventually(what string, cond func() bool) {
 
 func (w *world) within(d time.Duration, what string, cond func() bool) {
 	w.t.Helper()
-	if waittest.Poll(d, 2*time.Millisecond, cond) {
+	if testkit.Poll(d, 2*time.Millisecond, cond) {
 		return
 	}
 	for _, n := range w.nodes {
@@ -379,7 +377,7 @@ func (n *testNode) proposeOp(d time.Duration, p cluster.Proposal) (cluster.Outco
 	return n.g.Propose(ctx, p)
 }
 
-func (n *testNode) must(format string, args ...any) cluster.Outcome {
+func (n *testNode) proposeOK(format string, args ...any) cluster.Outcome {
 	n.w.t.Helper()
 	out, err := n.propose(time.Minute, format, args...)
 	if err != nil {

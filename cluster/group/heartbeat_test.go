@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // idleWorld starts three nodes between which only heartbeats flow while nobody writes.
@@ -21,7 +21,7 @@ func idleWorld(t *testing.T, test testSwitches) *world {
 		n.test = test
 	}
 	w.start()
-	w.leader().must("set a 1")
+	w.leader().proposeOK("set a 1")
 	w.same()
 	return w
 }
@@ -29,7 +29,7 @@ func idleWorld(t *testing.T, test testSwitches) *world {
 // TestOneHeartbeatPerTick: raft by itself sends a heartbeat every tenth to fifth of the
 // timeout. A slow machine only lowers the count.
 func TestOneHeartbeatPerTick(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	var beats atomic.Int64
 	w := idleWorld(t, testSwitches{onAppend: func(_ raft.ServerAddress, req *raft.AppendEntriesRequest) error {
 		if isHeartbeat(req) {
@@ -89,7 +89,7 @@ func TestAppendIsRepeated(t *testing.T) {
 	for i := range 5 {
 		l := w.leader()
 		l.g.trans.streams.closeAll(false)
-		l.must("set a %d", i)
+		l.proposeOK("set a %d", i)
 		w.same()
 	}
 }

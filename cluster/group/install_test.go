@@ -12,8 +12,8 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group/grouptest"
-	"altmail.se/altmail/cluster/slowtest"
 	"altmail.se/altmail/cluster/snapshot"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // shortLogs keeps hardly any log behind a marker.
@@ -32,7 +32,7 @@ func (w *world) leaveBehind(n *testNode) {
 	n.kill()
 	l := w.leader()
 	for i := range 400 {
-		l.must("append k%d %d", i%7, i)
+		l.proposeOK("append k%d %d", i%7, i)
 	}
 	for _, o := range w.nodes {
 		if o.g == nil {
@@ -40,9 +40,7 @@ func (w *world) leaveBehind(n *testNode) {
 		}
 		// A session that just ended still holds the log for a while.
 		w.eventually("the truncation", func() bool {
-			if err := o.g.Trim(); err != nil {
-				w.t.Fatal(err)
-			}
+			testkit.NoError(w.t, o.g.Trim())
 			first, _ := o.g.store.FirstIndex()
 			return first > last+1
 		})
@@ -58,7 +56,7 @@ func TestInstall(t *testing.T) {
 	f.open(false, false)
 	w.eventually("the install", func() bool { return f.alarmed(AlarmInstalled) })
 	for i := range 20 {
-		f.must("append after %d", i)
+		f.proposeOK("append after %d", i)
 	}
 	w.same()
 	// The log begins after the marker; a restart of everybody keeps it all.
@@ -68,14 +66,14 @@ func TestInstall(t *testing.T) {
 	for _, n := range w.nodes {
 		n.open(false, false)
 	}
-	w.leader().must("set again 1")
+	w.leader().proposeOK("set again 1")
 	w.same()
 }
 
 // TestInstallFromClosedPort: a copy from a former leader that cannot be called ends, so
 // that the new leader's offer counts. Until then the group has no majority.
 func TestInstallFromClosedPort(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, 3, shortLogs())
 	w.start()
 	l, behind, other := w.leader(), w.followers()[0], w.followers()[1]
@@ -85,14 +83,14 @@ func TestInstallFromClosedPort(t *testing.T) {
 	behind.open(false, false)
 	w.eventually("a copy", func() bool { return behind.g.fetch.active() || behind.alarmed(AlarmInstalled) })
 	w.net.ClosePort(other.id, l.id)
-	other.must("set a 1")
+	other.proposeOK("set a 1")
 }
 
 // TestInstallCrash ends the process between every two steps of an install, and starts it again: no
 // entry is lost, executed twice or missing. The state is durable before its marker (R1), and an
 // install empties the log (R3).
 func TestInstallCrash(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, 3, shortLogs())
 	w.start()
 	for _, step := range []string{"staged", "swapped", "term raised", "log emptied"} {
@@ -113,7 +111,7 @@ func TestInstallCrash(t *testing.T) {
 		f.fatal, f.alarms = nil, nil
 		f.mu.Unlock()
 		f.open(false, false)
-		f.must("append after %s", step)
+		f.proposeOK("append after %s", step)
 		w.same()
 	}
 }
@@ -151,7 +149,7 @@ func TestInstallWaitsForStart(t *testing.T) {
 	if beside.Load() {
 		t.Fatal("a state was installed while raft was being started")
 	}
-	f.must("set after 1")
+	f.proposeOK("set after 1")
 	w.same()
 }
 
@@ -189,9 +187,7 @@ func TestInstallUnderLoad(t *testing.T) {
 		return f.alarmed(AlarmInstalled) && f.g.appliedIndex()+50 > l.g.appliedIndex()
 	})
 	close(stop)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-done)
 	w.same()
 }
 
@@ -202,27 +198,23 @@ func TestInstallKeepsAcknowledged(t *testing.T) {
 	w.start()
 	l, f := w.leader(), w.followers()[0]
 	for i := range 30 {
-		l.must("append k %d", i)
+		l.proposeOK("append k %d", i)
 	}
 	w.same()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	got, err := f.g.fetchFrom(ctx, l.id, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for i := range 30 {
-		l.must("append k %d", i)
+		l.proposeOK("append k %d", i)
 	}
 	w.same()
 	last, _ := f.g.store.LastIndex()
-	if err := f.g.installState(got); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.g.installState(got))
 	if now, _ := f.g.store.LastIndex(); now < last {
 		t.Fatalf("the log ended at %d and ends at %d after a stale install", last, now)
 	}
-	f.must("set after 1")
+	f.proposeOK("set after 1")
 	w.same()
 }
 
@@ -259,7 +251,7 @@ func TestMissingLog(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	f := w.followers()[0]
-	f.must("set a 1")
+	f.proposeOK("set a 1")
 	f.kill()
 	dir := f.dir
 	f.dir = t.TempDir() + "/new"
@@ -283,7 +275,7 @@ func TestMissingLog(t *testing.T) {
 	// The leader may change meanwhile, on a busy machine.
 	w.eventually("the removal", func() bool { return w.leader().g.Remove(ctx, f.id, false) == nil })
 	w.join(f)
-	f.must("set b 2")
+	f.proposeOK("set b 2")
 	w.same()
 	if m := w.leader().g.Configuration(); len(m) != 3 {
 		t.Fatalf("members %+v", m)
@@ -297,12 +289,10 @@ func TestFetchedConfiguration(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	n, gone := w.followers()[0], w.followers()[1]
-	n.must("set a 1")
-	if err := n.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	n.proposeOK("set a 1")
+	testkit.NoError(t, n.g.raft.Load().Snapshot().Error())
 	w.eventually("the removal", func() bool { return w.leader().g.Remove(t.Context(), gone.id, true) == nil })
-	n.must("set b 2")
+	n.proposeOK("set b 2")
 	if _, _, err := n.g.syncMachine(); err != nil {
 		t.Fatal(err)
 	}
@@ -314,9 +304,7 @@ func TestFetchedConfiguration(t *testing.T) {
 		Call:  func(ctx context.Context, req []byte) ([]byte, error) { return n.g.handleFetch(ctx, gone.id, req) },
 		Stage: grouptest.NewMachine().Stage,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, in := findNode(f.Configuration, gone.id); in || len(f.Configuration.Servers) != 2 {
 		t.Errorf("the state at %d comes with the members of %d: %+v", f.Index, f.ConfigurationIndex, f.Configuration)
 	}

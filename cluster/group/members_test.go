@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestMembers(t *testing.T) {
@@ -25,9 +26,7 @@ func TestMembers(t *testing.T) {
 		t.Fatalf("on a follower: %v", err)
 	}
 	// A node that nobody hears of is not promoted.
-	if err := l.g.AddNonvoter(ctx, cluster.NodeID{99}, 0); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.AddNonvoter(ctx, cluster.NodeID{99}, 0))
 	if err := l.g.AddNonvoter(ctx, cluster.NodeID{99}, 0); err != nil {
 		t.Fatalf("the same again: %v", err)
 	}
@@ -37,9 +36,7 @@ func TestMembers(t *testing.T) {
 	if err := l.g.Promote(ctx, cluster.NodeID{98}, false); !errors.Is(err, cluster.ErrNotMember) {
 		t.Fatalf("a stranger was promoted: %v", err)
 	}
-	if err := l.g.Remove(ctx, cluster.NodeID{99}, false); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.Remove(ctx, cluster.NodeID{99}, false))
 	if err := l.g.Remove(ctx, cluster.NodeID{99}, false); err != nil {
 		t.Fatalf("the same again: %v", err)
 	}
@@ -49,17 +46,13 @@ func TestMembers(t *testing.T) {
 	n := w.add(3)
 	n.gate.SetComplete(false)
 	n.open(true, false)
-	if err := l.g.AddNonvoter(ctx, n.id, 0); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.AddNonvoter(ctx, n.id, 0))
 	w.eventually("the new node to catch up", func() bool { return n.g.appliedIndex() == l.g.appliedIndex() })
 	if err := l.g.Promote(ctx, n.id, false); !errors.Is(err, ErrBehind) {
 		t.Fatalf("a node without its bodies was promoted: %v", err)
 	}
 	n.gate.SetComplete(true)
-	if err := l.g.Promote(ctx, n.id, false); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.Promote(ctx, n.id, false))
 	f[0].gate.SetComplete(false)
 	f[1].gate.SetComplete(false)
 	if err := l.g.Remove(ctx, n.id, false); !errors.Is(err, cluster.ErrQuorum) {
@@ -70,34 +63,22 @@ func TestMembers(t *testing.T) {
 	}
 	f[0].gate.SetComplete(true)
 	f[1].gate.SetComplete(true)
-	if err := n.g.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, n.g.Close())
 	n.g = nil
 	w.nodes = w.nodes[:3]
 
-	if err := l.g.TransferLeadership(ctx, f[0].id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.TransferLeadership(ctx, f[0].id))
 	w.eventually("the transfer", f[0].g.IsLeader)
-	if err := f[0].g.raft.Load().DemoteVoter(l.g.self, 0, 0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	l.must("set from-a-nonvoter 1")
+	testkit.NoError(t, f[0].g.raft.Load().DemoteVoter(l.g.self, 0, 0).Error())
+	l.proposeOK("set from-a-nonvoter 1")
 	l.mustReadIndex(5 * time.Second)
-	if err := f[0].g.Promote(ctx, l.id, false); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f[0].g.Promote(ctx, l.id, false))
 	// A leader may remove itself.
-	if err := f[0].g.Remove(ctx, f[0].id, false); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f[0].g.Remove(ctx, f[0].id, false))
 	w.eventually("the removed node to know", func() bool { return f[0].alarmed(AlarmRemoved) && f[0].g.Status().Removed })
-	if err := f[0].g.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f[0].g.Close())
 	f[0].g = nil
-	w.leader().must("set end 1")
+	w.leader().proposeOK("set end 1")
 }
 
 // TestLastVoter: the last voter stays.
@@ -118,7 +99,7 @@ func TestReadOnCutOffLeader(t *testing.T) {
 	w := newWorld(t, 3, tune)
 	w.start()
 	l := w.leader()
-	l.must("set a 1")
+	l.proposeOK("set a 1")
 	w.net.Isolate(l.id)
 	ctx, cancel := context.WithTimeout(context.Background(), 400*time.Millisecond)
 	defer cancel()
@@ -137,7 +118,7 @@ func TestReadOnCutOffLeader(t *testing.T) {
 		return false
 	})
 	w.net.Heal()
-	l.must("set c 1")
+	l.proposeOK("set c 1")
 	l.mustReadIndex(5 * time.Second)
 	w.same()
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestNoticePush: an idle follower applies committed entries long before raft would
@@ -26,12 +27,10 @@ func TestNoticePush(t *testing.T) {
 	defer cancel()
 	var late []time.Duration
 	for i := range 20 {
-		out := l.must("set k %d", i)
+		out := l.proposeOK("set k %d", i)
 		at := time.Now()
 		for _, n := range w.followers() {
-			if err := n.g.WaitApplied(ctx, out.Index); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, n.g.WaitApplied(ctx, out.Index))
 			late = append(late, time.Since(at))
 		}
 	}
@@ -56,11 +55,9 @@ func TestNoticeForwarder(t *testing.T) {
 	before := l.g.Stats().Notices
 	const changes = 30
 	for i := range changes {
-		out := f[0].must("set k %d", i)
+		out := f[0].proposeOK("set k %d", i)
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		if err := f[1].g.WaitApplied(ctx, out.Index); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, f[1].g.WaitApplied(ctx, out.Index))
 		cancel()
 	}
 	// Allow 1.5 notices per change, for forwards with a slow reply.
@@ -78,13 +75,13 @@ func TestNoticeUnreachable(t *testing.T) {
 	l, f := w.leader(), w.followers()
 	w.net.Isolate(f[0].id)
 	for i := range 50 {
-		l.must("set k %d", i)
+		l.proposeOK("set k %d", i)
 	}
 	if n := l.g.Stats().NoticesLost; n > 5 {
 		t.Fatalf("%d notices sent to a node that is not there", n)
 	}
 	w.net.Heal()
-	w.leader().must("set k last")
+	w.leader().proposeOK("set k last")
 	w.same()
 }
 
@@ -125,7 +122,7 @@ func TestNoticeMeansNoMore(t *testing.T) {
 		}
 		return old.g.IsLeader()
 	})
-	old.must("set a 1")
+	old.proposeOK("set a 1")
 	w.same()
 
 	// Node 0 keeps entries of its own term that nobody else has.
@@ -148,7 +145,7 @@ func TestNoticeMeansNoMore(t *testing.T) {
 		return next != nil
 	})
 	for i := range 6 {
-		next.must("set b %d", i)
+		next.proposeOK("set b %d", i)
 	}
 	w.eventually("node 0 in the new term", func() bool {
 		id, _ := old.g.leader()
@@ -185,7 +182,7 @@ func TestNoticeMeansNoMore(t *testing.T) {
 		}
 	}
 	close(held)
-	w.leader().must("set c 1")
+	w.leader().proposeOK("set c 1")
 	w.same()
 	if got := old.m.Get("x"); got != "" {
 		t.Fatalf("x is %q", got)
@@ -218,7 +215,7 @@ func untold(t *testing.T) (w *world, l, f *testNode) {
 func TestNoticeDuringAppend(t *testing.T) {
 	w, l, f := untold(t)
 	grow := func() uint64 {
-		index := l.must("set a 1").Index
+		index := l.proposeOK("set a 1").Index
 		w.eventually("the entry", func() bool { return f.g.raft.Load().LastIndex() >= index })
 		return index
 	}
@@ -249,7 +246,7 @@ func TestNoticeDuringAppend(t *testing.T) {
 // if that leader wrote it. Later entries may wait a long time for a body.
 func TestNoticeBeyondLog(t *testing.T) {
 	w, l, f := untold(t)
-	out := l.must("set a 1")
+	out := l.proposeOK("set a 1")
 	w.eventually("the entry", func() bool { return f.g.lastIndex() >= out.Index })
 	if i := f.g.appliedIndex(); i >= out.Index {
 		t.Fatal("applied without a notice: the test shows nothing")
@@ -260,9 +257,7 @@ func TestNoticeBeyondLog(t *testing.T) {
 	if _, err := l.router.call(ctx, testGroup, f.id, cluster.MethodNotice, appendNotice(nil, n)); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.g.WaitApplied(ctx, out.Index); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.g.WaitApplied(ctx, out.Index))
 	if c := f.g.raft.Load().CommitIndex(); c != out.Index {
 		t.Fatalf("committed to %d, the log ends at %d", c, out.Index)
 	}

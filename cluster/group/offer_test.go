@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/snapshot"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // startOffer offers a member the state at index, as raft would. The channel gets nil if it accepts.
@@ -52,7 +53,7 @@ func TestOfferIsRepeated(t *testing.T) {
 	f.awaitOffers(5)
 	f.g.fetch.end()
 	w.eventually("the install", func() bool { return f.alarmed(AlarmInstalled) })
-	f.must("set after 1")
+	f.proposeOK("set after 1")
 	w.same()
 }
 
@@ -97,15 +98,11 @@ func TestOfferFollowsMarker(t *testing.T) {
 	first := l.g.lastIndex() + 1
 	done := l.startOffer(f.g.self, first)
 	f.awaitOffers(1)
-	l.must("set a 1")
-	l.must("set a 2")
-	if err := l.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	l.proposeOK("set a 1")
+	l.proposeOK("set a 2")
+	testkit.NoError(t, l.g.raft.Load().Snapshot().Error())
 	w.eventually("later offer", func() bool { return f.g.fetch.offered.Load() > first })
-	if err := f.g.fsm.resumeApply(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.g.fsm.resumeApply())
 	w.eventually("end of the offer", func() bool { return len(done) > 0 })
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -123,19 +120,15 @@ func TestOfferOfTrimmedMarker(t *testing.T) {
 	f := w.followers()[0]
 	w.leaveBehind(f)
 	l := w.leader()
-	l.must("set a 1")
+	l.proposeOK("set a 1")
 	offered, _ := l.g.snaps.Newest()
-	if err := l.g.store.DeleteRange(1, offered.Index); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.store.DeleteRange(1, offered.Index))
 	release := l.g.pinLog() // like a long transfer
 	defer release()
-	if err := l.g.raft.Load().Snapshot().Error(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.g.raft.Load().Snapshot().Error())
 	f.open(false, false)
 	w.eventually("the install", func() bool { return f.alarmed(AlarmInstalled) })
-	l.must("set a 2")
+	l.proposeOK("set a 2")
 	w.same()
 }
 

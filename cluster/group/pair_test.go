@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group/grouptest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const wideTrip = 40 * time.Millisecond
@@ -65,7 +66,7 @@ func (n *testNode) mustRead() {
 // expectTrips checks how many round trips a write and a read take at n.
 func expectTrips(t *testing.T, n *testNode, want time.Duration) {
 	t.Helper()
-	for what, f := range map[string]func(){"write": func() { n.must("set a 1") }, "read": n.mustRead} {
+	for what, f := range map[string]func(){"write": func() { n.proposeOK("set a 1") }, "read": n.mustRead} {
 		start := time.Now()
 		f()
 		if took := time.Since(start); took.Round(wideTrip) != want*wideTrip {
@@ -80,8 +81,8 @@ func TestPairOneRoundTrip(t *testing.T) {
 			expectTrips(t, n, 1)
 			<-time.After(wideTrip)
 		}
-		w.nodes[1].must("append b 1")
-		if out := w.nodes[2].must("append b 2"); string(out.Value) != "1,2" || out.Index != w.nodes[2].g.appliedIndex() {
+		w.nodes[1].proposeOK("append b 1")
+		if out := w.nodes[2].proposeOK("append b 2"); string(out.Value) != "1,2" || out.Index != w.nodes[2].g.appliedIndex() {
 			t.Errorf("outcome %d, %q", out.Index, out.Value)
 		}
 	})
@@ -118,9 +119,7 @@ func TestPairMembershipChange(t *testing.T) {
 		if l.g.isPairedWith(c) {
 			t.Error("a pair in an uncommitted configuration")
 		}
-		if err := <-removed; err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, <-removed)
 		expectTrips(t, f, 1)
 		if l.g.isPairedWith(caller{w.nodes[3].g.self, c.term, f.g.run}) {
 			t.Error("a pair with a removed node")
@@ -186,7 +185,7 @@ func TestPairUnsynced(t *testing.T) {
 				victim.lose(release)
 				w.starved[2].Store(false)
 				victim.open(false, false)
-				w.nodes[2].must("set y 1")
+				w.nodes[2].proposeOK("set y 1")
 				w.net.Heal()
 				w.same()
 				if f.m.Get("x") != "" {
@@ -228,7 +227,7 @@ func TestPairReadAfterAnswer(t *testing.T) {
 			}
 			runWide(t, 3, prepare, func(t *testing.T, w *wideWorld) {
 				w.starved[2].Store(true)
-				out := w.nodes[1].must("set x 1")
+				out := w.nodes[1].proposeOK("set x 1")
 				if w.nodes[0].g.Status().Commit >= out.Index {
 					t.Fatal("the leader knows of the commit: the test shows nothing")
 				}
@@ -293,7 +292,7 @@ func TestPairEntryLost(t *testing.T) {
 			w.starved[1].Store(false)
 			w.starved[2].Store(false)
 		})
-		if out := f.must("append x 1"); string(out.Value) != "1" || f.m.Get("lost") != "" {
+		if out := f.proposeOK("append x 1"); string(out.Value) != "1" || f.m.Get("lost") != "" {
 			t.Errorf("x is %q, lost is %q", out.Value, f.m.Get("lost"))
 		}
 	})
@@ -307,14 +306,10 @@ func TestPairReusedID(t *testing.T) {
 		w.starved[2].Store(true)
 		first := cluster.Proposal{Op: newOp(), Command: []byte("set a 1")}
 		out, err := f.proposeOp(time.Second, first)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		second := cluster.Proposal{Op: first.Op, Command: []byte("set b 2")}
 		resp, err := l.g.handleForward(t.Context(), f.id, caller{f.g.self, f.g.term(), f.g.run}, appendForwarded([]byte{wireVersion, 0, 1}, &second, time.Second))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, as, err := decodeAnswers(resp); err != nil || as[0].index <= out.Index {
 			t.Errorf("the first command has entry %d, the second %+v, %v", out.Index, as, err)
 		}
@@ -338,9 +333,7 @@ func TestPairRollback(t *testing.T) {
 				p := withBodies(body(1))
 				p.Command = []byte("set x 1")
 				out, err := f.proposeOp(time.Second, p)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				f.gate = grouptest.NewGate() // the copy lacks the body, so it cannot store the entry
 				w.net.Isolate(f.id)
 				f.kill()

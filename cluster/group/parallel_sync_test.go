@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // lose simulates a power loss on a node with a stalled disk. Only synced data
@@ -23,16 +24,12 @@ func (n *testNode) lose(release func()) {
 	n.peers.Down()
 	name := filepath.Join(n.dir, logstore.FileName)
 	file, err := os.ReadFile(name)
-	if err != nil {
-		n.w.t.Fatal(err)
-	}
+	testkit.NoError(n.w.t, err)
 	kept := n.disk.CrashClone(vfs.CrashCloneCfg{})
 	release() // the process goes on for a moment, on disks that are thrown away
 	n.kill()
 	n.disk = kept
-	if err := os.WriteFile(name, file, 0o600); err != nil {
-		n.w.t.Fatal(err)
-	}
+	testkit.NoError(n.w.t, os.WriteFile(name, file, 0o600))
 }
 
 // cutShort proposes an entry that reaches one follower. One of the two nodes that have
@@ -62,7 +59,7 @@ func cutShort(t *testing.T, off early, leader bool) (answered, applied, gone boo
 	}
 	w.start()
 	l := w.leader()
-	l.must("set a 1")
+	l.proposeOK("set a 1")
 	w.same()
 	l = w.leader()
 	f := w.followers()
@@ -110,11 +107,11 @@ func cutShort(t *testing.T, off early, leader bool) (answered, applied, gone boo
 	late.Store(nil)
 	victim.open(false, false)
 	w.eventually("a leader of the two", func() bool { return victim.g.IsLeader() || far.g.IsLeader() })
-	far.must("set y 1")
+	far.proposeOK("set y 1")
 	gone = far.m.Get("x") == ""
 	if off == (early{}) {
 		w.net.Heal()
-		w.leader().must("set z 1")
+		w.leader().proposeOK("set z 1")
 		w.same()
 	}
 	return answered, applied, gone
@@ -160,7 +157,7 @@ func TestGuardSlowSync(t *testing.T) {
 	w := newWorld(t, 3, tune)
 	w.start()
 	l := w.leader()
-	l.must("set a 1")
+	l.proposeOK("set a 1")
 	release := l.slow.stall()
 	defer release()
 	go l.propose(time.Second, "set hang 1") // its outcome is not known, and not of interest
@@ -177,7 +174,7 @@ func TestGuardSlowSync(t *testing.T) {
 	}
 	for _, n := range w.nodes {
 		if n != l {
-			n.must("set b%d 2", n.i)
+			n.proposeOK("set b%d 2", n.i)
 		}
 	}
 	release()
@@ -193,7 +190,7 @@ func TestGuardSlowSyncExit(t *testing.T) {
 	w := newWorld(t, 1, tune)
 	n := w.nodes[0]
 	n.open(true, true)
-	n.must("set a 1")
+	n.proposeOK("set a 1")
 	release := n.slow.stall()
 	go n.propose(time.Second, "set hang 1")
 	w.eventually("the fatal call", func() bool { return len(n.fatals()) == 1 })

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // measureLoad runs writers and readers on every node, out of step. It returns the longest call
@@ -132,7 +134,7 @@ func TestPipelineBounded(t *testing.T) {
 		const size = 200 << 10
 		before := int64(l.g.lastIndex())
 		for range 24 {
-			l.must("noop %s", strings.Repeat("x", size))
+			l.proposeOK("noop %s", strings.Repeat("x", size))
 		}
 		if n := sent.Load() - before; n < 2 || n > maxAppendBytes/size+1 {
 			t.Errorf("%d entries are in flight", n)
@@ -148,22 +150,16 @@ func TestTrimmedEntryIsNeverSent(t *testing.T) {
 	runWide(t, 3, func(*world) {}, func(t *testing.T, w *wideWorld) {
 		l, f := w.nodes[0], w.nodes[1]
 		w.same()
-		trimmed := l.must("set a 1").Index
-		if err := l.g.raft.Load().Snapshot().Error(); err != nil {
-			t.Fatal(err)
-		}
-		l.must("set b 1")
-		if err := l.g.store.DeleteRange(1, trimmed); err != nil {
-			t.Fatal(err)
-		}
+		trimmed := l.proposeOK("set a 1").Index
+		testkit.NoError(t, l.g.raft.Load().Snapshot().Error())
+		l.proposeOK("set b 1")
+		testkit.NoError(t, l.g.store.DeleteRange(1, trimmed))
 		if err := l.g.store.GetLog(trimmed, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
 			t.Errorf("the pipeline or a backup can read the trimmed entry: %v", err)
 		}
 
 		standIn := new(raft.Log)
-		if err := (observedStore{l.g.store, l.g}).GetLog(trimmed, standIn); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, (observedStore{l.g.store, l.g}).GetLog(trimmed, standIn))
 		term := l.g.term()
 		req := &raft.AppendEntriesRequest{Term: term, PrevLogEntry: trimmed - 1, PrevLogTerm: term, Entries: []*raft.Log{standIn}}
 		if l.g.trans.prepareAppend(raft.ServerAddress(f.g.self), req) == nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // addNonVoter adds a fourth member to a simulated world.
@@ -45,7 +46,7 @@ func TestElectionAfterUnfinishedDemotion(t *testing.T) {
 			w.t.Error("the demotion counts as committed")
 		}
 		l.kill()
-		staying[0].must("set k v")
+		staying[0].proposeOK("set k v")
 	})
 }
 
@@ -62,7 +63,7 @@ func TestElectionAfterUnfinishedPromotion(t *testing.T) {
 			return err
 		})
 		l.kill()
-		f[0].must("set k v")
+		f[0].proposeOK("set k v")
 	})
 }
 
@@ -71,9 +72,7 @@ func TestStaleCandidateIsNotAdmitted(t *testing.T) {
 	runSimulated(t, func(w *world, _ []atomic.Bool) {
 		g := w.followers()[0].g
 		end, err := g.findLogEnd(g.raft.Load())
-		if err != nil {
-			w.t.Fatal(err)
-		}
+		testkit.NoError(w.t, err)
 		req := &raft.RequestVoteRequest{LastLogTerm: end.term, LastLogIndex: end.index}
 		req.ID = []byte("former")
 		if err := g.admitCandidate(req); err != nil || string(req.ID) != "former" {
@@ -101,12 +100,10 @@ func TestSilentMemberDelaysNoPromotion(t *testing.T) {
 func TestCheckRepairsNonVoter(t *testing.T) {
 	runSimulated(t, func(w *world, _ []atomic.Bool) {
 		l := w.leader()
-		l.must("set k v")
+		l.proposeOK("set k v")
 		fourth := w.addNonVoter()
 		fourth.m.Corrupt("k", "rotten")
-		if err := l.check(); err != nil {
-			w.t.Fatal(err)
-		}
+		testkit.NoError(w.t, l.check())
 		if c := l.g.Status().Check; c.Agree != 3 || c.Differ != 1 {
 			w.t.Errorf("the result is %+v", c)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestRecover: a group that lost two of three nodes goes on with one, from all it has, and with
@@ -16,7 +17,7 @@ func TestRecover(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	for i := range 30 {
-		w.nodes[i%3].must("append k %d", i)
+		w.nodes[i%3].proposeOK("append k %d", i)
 	}
 	w.same()
 	n := w.followers()[0]
@@ -35,9 +36,7 @@ func TestRecover(t *testing.T) {
 	}
 	members := []Member{{Node: n.id, Incarnation: n.inc, Voter: true}}
 	rec, err := Recover(o, members)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if rec.Index != held.Index || rec.Term != held.Term {
 		t.Fatalf("recovered %+v, held %+v", rec, held)
 	}
@@ -46,7 +45,7 @@ func TestRecover(t *testing.T) {
 		t.Fatalf("%+v, then %+v, %v", rec, again, err)
 	}
 	n.open(false, false)
-	out := n.must("append k last")
+	out := n.proposeOK("append k last")
 	if out.Index <= rec.Index {
 		t.Fatalf("a new entry at %d, the state was at %d", out.Index, rec.Index)
 	}
@@ -58,11 +57,9 @@ func TestRecover(t *testing.T) {
 	}
 	n.kill()
 	n.open(false, false)
-	n.must("set end 1")
+	n.proposeOK("set end 1")
 	n.kill()
-	if err := os.Remove(filepath.Join(n.dir, logstore.FileName)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Remove(filepath.Join(n.dir, logstore.FileName)))
 	if held, err := describeStopped(n.options()); err != nil || !Lost(held.Damaged) || held.Applied < rec.Index {
 		t.Fatalf("without a log: %+v, %v", held, err)
 	}

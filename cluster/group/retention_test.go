@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // memLog is a log in memory that also forgets.
@@ -16,26 +16,20 @@ func memLog(t *testing.T) *raft.InmemStore { t.Helper(); return raft.NewInmemSto
 func fill(t *testing.T, l *raft.InmemStore, from, to uint64, size int) {
 	t.Helper()
 	for i := from; i <= to; i++ {
-		if err := l.StoreLog(&raft.Log{Index: i, Term: 1, Data: make([]byte, size)}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, l.StoreLog(&raft.Log{Index: i, Term: 1, Data: make([]byte, size)}))
 	}
 }
 
 // counted checks where the newest max bytes begin against adding them up.
 func counted(t *testing.T, s *logSizes, l *raft.InmemStore, max int64) {
 	t.Helper()
-	if err := s.countAppended(l); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.countAppended(l))
 	first, _ := l.FirstIndex()
 	last, _ := l.LastIndex()
 	sum, want := int64(0), last+1
 	for want > first {
 		var e raft.Log
-		if err := l.GetLog(want-1, &e); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, l.GetLog(want-1, &e))
 		if sum += int64(len(e.Data) + sizeOver); sum > max {
 			break
 		}
@@ -58,9 +52,7 @@ func counted(t *testing.T, s *logSizes, l *raft.InmemStore, max int64) {
 // emptied and begins elsewhere.
 func TestLogSizes(t *testing.T) {
 	l, s := memLog(t), &logSizes{}
-	if err := s.countAppended(l); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.countAppended(l))
 	if got := s.suffixStart(1 << 20); got != 0 {
 		t.Fatalf("an empty log begins at %d", got)
 	}
@@ -76,9 +68,7 @@ func TestLogSizes(t *testing.T) {
 	look()
 	fill(t, l, 3001, 3500, 50)
 	look()
-	if err := l.DeleteRange(1000, 2210); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.DeleteRange(1000, 2210))
 	look()
 	if n := len(s.marks); n > 1300/sizeStep+2 {
 		t.Errorf("%d marks for 1290 entries", n)
@@ -100,7 +90,7 @@ func TestLogSizes(t *testing.T) {
 // TestKeptForAbsent: entries that a stopped member lacks stay, up to TrailingBytes.
 // Most entries that all members have are deleted.
 func TestKeptForAbsent(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	tune := fastTuning()
 	tune.TrailingBytes = 4 << 20
 	w := newWorld(t, 3, tune)
@@ -113,19 +103,15 @@ func TestKeptForAbsent(t *testing.T) {
 	write := func(n int) {
 		l := w.leader()
 		for i := range n {
-			l.must("append k%d %s", i%7, big)
+			l.proposeOK("append k%d %s", i%7, big)
 		}
 	}
 	trim := func(o *testNode) uint64 {
 		t.Helper()
 		o.g.pollStatus(t.Context())
-		if err := o.g.Trim(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, o.g.Trim())
 		first, err := o.g.store.FirstIndex()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return first
 	}
 	write(150)
@@ -166,12 +152,10 @@ func TestKeptAlone(t *testing.T) {
 	}
 	w.leader()
 	for i := range 120 {
-		n.must("set k%d %s", i%7, big)
+		n.proposeOK("set k%d %s", i%7, big)
 	}
 	kept, err := n.g.minTrailingEntries(n.g.health.lowestApplied(n.g.raft.Load().GetConfiguration().Configuration().Servers, n.g.self))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if kept > minTrailing+2 {
 		t.Fatalf("%d entries of 64 KiB are kept for nobody", kept)
 	}
@@ -193,7 +177,7 @@ func TestTrimNeedsNoFlush(t *testing.T) {
 	value := strings.Repeat("x", 4<<10)
 	write := func(bytes int) {
 		for range bytes / len(value) {
-			n.must("set k %s", value)
+			n.proposeOK("set k %s", value)
 		}
 	}
 	write(keptFloor - 2*sizeStepBytes)
@@ -201,9 +185,7 @@ func TestTrimNeedsNoFlush(t *testing.T) {
 	write(keptFloor / 2)
 
 	before := n.g.store.Stats().Flushes
-	if err := n.g.Trim(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, n.g.Trim())
 	if first, err := n.g.store.FirstIndex(); err != nil || first < minTrailing {
 		t.Fatalf("the log begins at %d: %v", first, err)
 	}

@@ -12,14 +12,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func (n *testNode) stopCleanly() {
 	n.w.t.Helper()
 	n.peers.Down()
-	if err := n.g.Close(); err != nil {
-		n.w.t.Fatal(err)
-	}
+	testkit.NoError(n.w.t, n.g.Close())
 	n.closeJournal()
 	n.g = nil
 }
@@ -27,9 +26,7 @@ func (n *testNode) stopCleanly() {
 // image copies the disk of a stopped node and returns a function that restores it.
 func (n *testNode) image() (restore func()) {
 	dir, disk, m := n.w.t.TempDir(), n.disk.CrashClone(vfs.CrashCloneCfg{}), n.m.Clone()
-	if err := os.CopyFS(dir, os.DirFS(n.dir)); err != nil {
-		n.w.t.Fatal(err)
-	}
+	testkit.NoError(n.w.t, os.CopyFS(dir, os.DirFS(n.dir)))
 	return func() { n.dir, n.disk, n.m = dir, disk, m }
 }
 
@@ -40,7 +37,7 @@ func rolledBack(t *testing.T, witnessed bool) (w *world, a, b, c *testNode, inde
 	w = newWorld(t, 3, fastTuning())
 	w.start()
 	a, b, c = w.nodes[0], w.nodes[1], w.nodes[2]
-	a.must("set k old")
+	a.proposeOK("set k old")
 	w.same()
 	if !witnessed {
 		b.stopCleanly()
@@ -49,14 +46,14 @@ func rolledBack(t *testing.T, witnessed bool) (w *world, a, b, c *testNode, inde
 	restore := c.image()
 	c.open(false, false)
 	if witnessed {
-		c.must("set k seen")
+		c.proposeOK("set k seen")
 		w.eventually("exchange", func() bool { return b.g.exchangeLineage(c.id) == nil })
 		b.stopCleanly()
 	}
 	for range 10 {
-		c.must("append mail x")
+		c.proposeOK("append mail x")
 	}
-	index = a.must("append mail y").Index
+	index = a.proposeOK("append mail y").Index
 	a.stopCleanly()
 	c.stopCleanly()
 	restore()
@@ -65,7 +62,7 @@ func rolledBack(t *testing.T, witnessed bool) (w *world, a, b, c *testNode, inde
 
 func (n *testNode) mustHoldMail() {
 	n.w.t.Helper()
-	if got := n.must("append mail z").Value; bytes.Count(got, []byte("x")) != 10 {
+	if got := n.proposeOK("append mail z").Value; bytes.Count(got, []byte("x")) != 10 {
 		n.w.t.Fatalf("answered changes are lost: %q", got)
 	}
 }
@@ -117,15 +114,13 @@ func TestRollbackForkIsKept(t *testing.T) {
 			b.open(false, false)
 			c.open(false, false)
 			for range changes {
-				b.must("append other x")
+				b.proposeOK("append other x")
 			}
 			w.same()
 			for _, n := range []*testNode{b, c} {
 				if name == "trimmed" {
 					w.eventually("marker", func() bool { return n.g.raft.Load().Snapshot().Error() == nil })
-					if err := n.g.truncateLog(1); err != nil {
-						t.Fatal(err)
-					}
+					testkit.NoError(t, n.g.truncateLog(1))
 				}
 			}
 			want, _ := a.m.Digest()
@@ -134,7 +129,7 @@ func TestRollbackForkIsKept(t *testing.T) {
 				w.eventually("report of the fork", func() bool {
 					return len(a.g.Status().Past.Forked) == 2 && b.alarmed(AlarmForked) && c.alarmed(AlarmForked)
 				})
-				b.must("append other y")
+				b.proposeOK("append other y")
 				if _, err := a.propose(200*time.Millisecond, "set k v"); err == nil {
 					t.Error("the isolated history accepted a change")
 				}
@@ -144,9 +139,7 @@ func TestRollbackForkIsKept(t *testing.T) {
 				if got, _ := a.m.Digest(); got != want || a.g.Status().Last < index || len(a.fatals()) > 0 {
 					t.Fatalf("the history was not kept: %+v", a.g.Status())
 				}
-				if err := a.g.store.Compact(); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, a.g.store.Compact())
 				a.stopCleanly()
 			}
 		})

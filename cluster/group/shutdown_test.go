@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestEndWhileYielding: a hand-over during raft's shutdown does not block Close,
@@ -26,9 +27,7 @@ func TestEndWhileYielding(t *testing.T) {
 	n.g = nil
 	select {
 	case err := <-closed:
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	case <-time.After(20 * time.Second):
 		t.Fatal("the group does not close")
 	}

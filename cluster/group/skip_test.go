@@ -53,7 +53,7 @@ func TestSkipEntry(t *testing.T) {
 		n.m.ApplyErr = panicOnPoison
 	}
 	w.start()
-	w.leader().must("append k before")
+	w.leader().proposeOK("append k before")
 	w.same()
 	absent := w.followers()[0]
 	absent.kill()
@@ -91,7 +91,7 @@ func TestSkipEntry(t *testing.T) {
 	for _, n := range w.nodes {
 		n.open(false, false)
 	}
-	absent.must("append k after")
+	absent.proposeOK("append k after")
 	w.same()
 	got := absent.m.Get("k")
 	if !strings.Contains(got, "before") || strings.Contains(got, "poison") {
@@ -105,9 +105,9 @@ func TestAppliedEntryCannotBeSkipped(t *testing.T) {
 	healthy, faulty := w.leader(), w.followers()[0]
 	faulty.kill()
 	faulty.m.ApplyErr = panicOnPoison
-	healthy.must("append k first")
-	healthy.must("append k poison")
-	healthy.must("append k last")
+	healthy.proposeOK("append k first")
+	healthy.proposeOK("append k poison")
+	healthy.proposeOK("append k last")
 	// The three entries arrive as one batch. The next start applies them one by one.
 	faulty.open(false, false)
 	w.eventually("the node stops", func() bool { return len(faulty.fatals()) > 0 })

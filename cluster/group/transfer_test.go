@@ -16,10 +16,10 @@ func TestTransferToDead(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
 	l, f := w.leader(), w.followers()
-	l.must("set k 1")
+	l.proposeOK("set k 1")
 	f[0].kill()
 	name := ServerName(f[0].id, f[0].inc)
-	l.must("set k 2")
+	l.proposeOK("set k 2")
 	w.eventually("missed heartbeats", func() bool { return l.g.trans.reach.whenReachable(raft.ServerID(name)) != nil })
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

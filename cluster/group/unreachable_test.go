@@ -10,14 +10,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestAwayIsNoFailure: an append to an unreachable member is held and sent as soon as
 // the member returns. After repeated failures, raft would sleep up to ten seconds
 // between attempts.
 func TestAwayIsNoFailure(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, 3, fastTuning())
 	var calls, beats atomic.Int64
 	var gone atomic.Bool
@@ -37,7 +37,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 		}
 	}
 	w.start()
-	w.nodes[0].must("set a 1")
+	w.nodes[0].proposeOK("set a 1")
 	// Without the hold, the append would be repeated during twelve failed heartbeats.
 	// A new leader starts over, so the result counts only if the leader stays.
 	for attempt := 0; ; attempt++ {
@@ -45,7 +45,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 		gone.Store(true)
 		leader := w.leader()
 		term := leader.g.term()
-		leader.must("set b %d", attempt)
+		leader.proposeOK("set b %d", attempt)
 		w.eventually("the member to count as away", func() bool {
 			return leader.g.trans.reach.whenReachable(id) != nil || leader.g.term() != term
 		})
@@ -57,7 +57,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 		before := calls.Load()
 		heartbeats(12)
 		after := calls.Load()
-		leader.must("set c %d", attempt)
+		leader.proposeOK("set c %d", attempt)
 		same := leader.g.term() == term
 		gone.Store(false)
 		away.open(false, false)
@@ -79,7 +79,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 func TestHoldEnds(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
 	w.start()
-	w.nodes[0].must("set a 1")
+	w.nodes[0].proposeOK("set a 1")
 	leader := w.leader()
 	term := leader.g.term()
 	tr := leader.g.trans

@@ -8,6 +8,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestRenewOnFullDisk: without space for a new file, only Renew fails. The journal
@@ -31,16 +33,16 @@ func TestRenewOnFullDisk(t *testing.T) {
 	}))
 	j := open(t, fs, Options{SegmentSize: 4096})
 	w := stream(t, j, 1, nil)
-	must(t, j.Settle())
+	testkit.NoError(t, j.Settle())
 	write := func() {
 		t.Helper()
 		tk, err := w.Append([]byte("x"))
-		must(t, err)
-		must(t, tk.Wait())
+		testkit.NoError(t, err)
+		testkit.NoError(t, tk.Wait())
 	}
 	write()
 	names, err := mem.List("journal")
-	must(t, err)
+	testkit.NoError(t, err)
 	mu.Lock()
 	old = names
 	mu.Unlock()
@@ -57,12 +59,12 @@ func TestRenewOnFullDisk(t *testing.T) {
 	old = nil
 	mu.Unlock()
 	w.Home(j.LSN())
-	must(t, j.Renew())
+	testkit.NoError(t, j.Renew())
 	write()
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	j = open(t, mem, Options{SegmentSize: 4096})
 	if got := replay(t, j, 1); len(got) != 1 {
 		t.Errorf("%d records, want the one since the renewal", len(got))
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 }

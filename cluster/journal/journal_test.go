@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func open(t testing.TB, fs vfs.FS, o Options) *Journal {
@@ -22,18 +23,14 @@ func open(t testing.TB, fs vfs.FS, o Options) *Journal {
 		o.Fatal = func(err error) { t.Errorf("fatal: %v", err) }
 	}
 	j, err := Open(fs, "journal", o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return j
 }
 
 func stream(t testing.TB, j *Journal, g int, flush func()) *Writer {
 	t.Helper()
 	w, err := j.Stream(Stream{cluster.GroupID(g), KindLog}, flush)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return w
 }
 
@@ -43,17 +40,8 @@ func replay(t testing.TB, j *Journal, g int) (out [][]byte) {
 		out = append(out, bytes.Clone(b))
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return out
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // TestReopen: unflushed records are replayed in order, and only to their own stream.
@@ -69,13 +57,13 @@ func TestReopen(t *testing.T) {
 		}
 		rec := bytes.Repeat([]byte{byte(i)}, i*7)
 		tk, err := w.Append(rec[:i], rec[i:])
-		must(t, err)
+		testkit.NoError(t, err)
 		if i%10 == 0 {
-			must(t, tk.Wait())
+			testkit.NoError(t, tk.Wait())
 		}
 		want[g] = append(want[g], rec)
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	for range 2 { // finding them does not use them up
 		j = open(t, fs, Options{})
 		for g := 1; g <= 2; g++ {
@@ -92,7 +80,7 @@ func TestReopen(t *testing.T) {
 		if got := replay(t, j, 3); got != nil {
 			t.Fatal("a stream that wrote nothing has records")
 		}
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 	}
 }
 
@@ -108,7 +96,7 @@ func TestReuse(t *testing.T) {
 		default:
 		}
 	})
-	must(t, j.Settle())
+	testkit.NoError(t, j.Settle())
 	done := make(chan uint64, 1000)
 	go func() {
 		defer close(done)
@@ -138,11 +126,11 @@ func TestReuse(t *testing.T) {
 		w.Home(last)
 	}
 	names, err := fs.List("journal")
-	must(t, err)
+	testkit.NoError(t, err)
 	if len(names) > 5 { // Segments, the one Open begins with, and the extent
 		t.Errorf("%d files: %v", len(names), names)
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 }
 
 // TestRestarts: starting again and again does not collect files, and a journal
@@ -163,27 +151,27 @@ func TestRestarts(t *testing.T) {
 		}
 		w := stream(t, j, 1, nil)
 		tk, err := w.Append([]byte("x"))
-		must(t, err)
-		must(t, tk.Wait())
-		must(t, j.Settle())
-		must(t, j.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, tk.Wait())
+		testkit.NoError(t, j.Settle())
+		testkit.NoError(t, j.Close())
 		names, err := fs.List("journal")
-		must(t, err)
+		testkit.NoError(t, err)
 		if len(names) > keepFree+2 { // with the active file and the extent
 			t.Fatalf("start %d: %v", i, names)
 		}
 	}
-	must(t, fs.RemoveAll("journal"))
+	testkit.NoError(t, fs.RemoveAll("journal"))
 	j := open(t, fs, Options{SegmentSize: 4096})
 	if j.ID() == id {
 		t.Error("a new journal has the name of the lost one")
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	old := vfs.NewMem()
 	k := open(t, old, Options{SegmentSize: 4096})
-	must(t, k.Close())
+	testkit.NoError(t, k.Close())
 	_, err := vfs.Clone(old, fs, "journal/00000001.journal", "journal/000000ff.journal")
-	must(t, err)
+	testkit.NoError(t, err)
 	if _, err := Open(fs, "journal", Options{Fatal: func(error) {}, SegmentSize: 4096}); !errors.Is(err, ErrDamaged) {
 		t.Errorf("files of two journals: %v", err)
 	}
@@ -196,17 +184,17 @@ func TestDropped(t *testing.T) {
 	j := open(t, fs, Options{})
 	for g := 1; g <= 2; g++ {
 		tk, err := stream(t, j, g, nil).Append([]byte("x"))
-		must(t, err)
-		must(t, tk.Wait())
+		testkit.NoError(t, err)
+		testkit.NoError(t, tk.Wait())
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	j = open(t, fs, Options{})
 	replay(t, j, 1)
-	must(t, j.Settle())
+	testkit.NoError(t, j.Settle())
 	if j.Dropped(Stream{1, KindLog}) || !j.Dropped(Stream{2, KindLog}) {
 		t.Error("group 2 was not asked for, group 1 was")
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	if err := j.Renew(); err == nil {
 		t.Error("renewed a closed journal")
 	}
@@ -217,7 +205,7 @@ func TestDropped(t *testing.T) {
 func TestCloseFull(t *testing.T) {
 	j := open(t, vfs.NewMem(), Options{SegmentSize: 4096, Segments: 3, Fatal: func(err error) { t.Errorf("fatal: %v", err) }})
 	w := stream(t, j, 1, func() {})
-	must(t, j.Settle())
+	testkit.NoError(t, j.Settle())
 	done := make(chan error)
 	go func() {
 		for {
@@ -241,7 +229,7 @@ func TestCloseFull(t *testing.T) {
 			t.Fatal("never full")
 		}
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	if err := <-done; !errors.Is(err, cluster.ErrStopped) {
 		t.Errorf("the one who waited was told %v", err)
 	}
@@ -251,7 +239,7 @@ func TestCloseFull(t *testing.T) {
 func TestFull(t *testing.T) {
 	j := open(t, vfs.NewMem(), Options{SegmentSize: 4096, Segments: 3})
 	w := stream(t, j, 1, func() {})
-	must(t, j.Settle())
+	testkit.NoError(t, j.Settle())
 	sent := make(chan SyncWaiter, 100)
 	go func() {
 		defer close(sent)
@@ -275,13 +263,13 @@ func TestFull(t *testing.T) {
 		}
 	}
 	for tk := range sent {
-		must(t, tk.Wait())
+		testkit.NoError(t, tk.Wait())
 		w.Home(tk.End)
 	}
 	if s := j.Stats(); s.Held != 0 {
 		t.Errorf("held %d", s.Held)
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 }
 
 // TestLazy: a lazy record waits a limited time for another record.
@@ -291,7 +279,7 @@ func TestLazy(t *testing.T) {
 		w := stream(t, j, 1, nil)
 		begin := time.Now()
 		lazy, err := w.AppendLazy([]byte("a"))
-		must(t, err)
+		testkit.NoError(t, err)
 		synctest.Wait()
 		select {
 		case <-lazy.Done():
@@ -299,9 +287,9 @@ func TestLazy(t *testing.T) {
 		default:
 		}
 		second, err := w.Append([]byte("b"))
-		must(t, err)
-		must(t, second.Wait())
-		must(t, lazy.Wait())
+		testkit.NoError(t, err)
+		testkit.NoError(t, second.Wait())
+		testkit.NoError(t, lazy.Wait())
 		if d := time.Since(begin); d != 0 {
 			t.Errorf("took %v with company", d)
 		}
@@ -309,18 +297,18 @@ func TestLazy(t *testing.T) {
 			t.Errorf("%d syncs", n)
 		}
 		lazy, err = w.AppendLazy([]byte("c"))
-		must(t, err)
+		testkit.NoError(t, err)
 		<-lazy.Done()
 		if d := time.Since(begin); d != time.Second {
 			t.Errorf("took %v alone", d)
 		}
 		lazy, err = w.AppendLazy([]byte("d"))
-		must(t, err)
-		must(t, lazy.Wait())
+		testkit.NoError(t, err)
+		testkit.NoError(t, lazy.Wait())
 		if d := time.Since(begin); d != time.Second {
 			t.Errorf("took %v waited for", d)
 		}
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 	})
 }
 
@@ -336,38 +324,38 @@ func TestRenew(t *testing.T) {
 		defer mu.Unlock()
 		w.Home(last)
 	})
-	must(t, j.Settle())
+	testkit.NoError(t, j.Settle())
 	secret := []byte("the word that must be gone")
 	for range 40 {
 		tk, err := w.Append(secret, make([]byte, 400))
-		must(t, err)
-		must(t, tk.Wait())
+		testkit.NoError(t, err)
+		testkit.NoError(t, tk.Wait())
 		mu.Lock()
 		last = tk.End
 		mu.Unlock()
 	}
-	must(t, j.Renew())
+	testkit.NoError(t, j.Renew())
 	names, err := fs.List("journal")
-	must(t, err)
+	testkit.NoError(t, err)
 	for _, n := range names {
 		f, err := fs.Open("journal/" + n)
-		must(t, err)
+		testkit.NoError(t, err)
 		b, err := readAll(f)
-		must(t, err)
+		testkit.NoError(t, err)
 		if bytes.Contains(b, secret) {
 			t.Errorf("%s still holds it", n)
 		}
-		must(t, f.Close())
+		testkit.NoError(t, f.Close())
 	}
 	tk, err := w.Append(secret)
-	must(t, err)
-	must(t, tk.Wait())
-	must(t, j.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, tk.Wait())
+	testkit.NoError(t, j.Close())
 	j = open(t, fs, Options{SegmentSize: 4096})
 	if got := replay(t, j, 1); len(got) != 1 {
 		t.Errorf("%d records after the renewal, want 1", len(got))
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 }
 
 // TestFailure: the first failed write or sync ends everything, once, and every
@@ -391,7 +379,7 @@ func TestFailure(t *testing.T) {
 		on = true
 		mu.Unlock()
 		tk, err := w.Append([]byte("x"))
-		must(t, err)
+		testkit.NoError(t, err)
 		if err := tk.Wait(); err == nil {
 			t.Error("a record is durable though the disk failed")
 		}
@@ -399,7 +387,7 @@ func TestFailure(t *testing.T) {
 		if _, err := w.Append([]byte("y")); err == nil {
 			t.Error("appended after the disk failed")
 		}
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 		if len(fatal) != 0 {
 			t.Error("fatal twice")
 		}
@@ -461,15 +449,15 @@ func BenchmarkAppend(b *testing.B) {
 				}
 			})
 			b.ReportMetric(float64(j.Stats().Syncs)/float64(b.N), "syncs/op")
-			must(b, j.Close())
+			testkit.NoError(b, j.Close())
 		})
 	}
 }
 
 func openDisk(b *testing.B) *Journal {
 	j, err := Open(vfs.Default, b.TempDir(), Options{Fatal: func(err error) { b.Error(err) }})
-	must(b, err)
-	must(b, j.Settle())
+	testkit.NoError(b, err)
+	testkit.NoError(b, j.Settle())
 	return j
 }
 
@@ -481,13 +469,13 @@ func TestKeepsFileSize(t *testing.T) {
 	for _, o := range []Options{{SegmentSize: 4 << 20}, {}} {
 		j := open(t, fs, o)
 		tk, err := stream(t, j, 1, nil).Append(rec)
-		must(t, err)
-		must(t, tk.Wait())
-		must(t, j.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, tk.Wait())
+		testkit.NoError(t, j.Close())
 	}
 	j := open(t, fs, Options{})
 	if got := replay(t, j, 1); len(got) != 2 || !bytes.Equal(got[0], rec) || !bytes.Equal(got[1], rec) {
 		t.Errorf("replayed %d records, want both unchanged", len(got))
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 }

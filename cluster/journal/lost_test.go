@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const lostSize = 4096
@@ -21,15 +23,15 @@ func buildJournal(t *testing.T, restart bool) (fs vfs.FS, paths []string) {
 	write := func(n int) {
 		for range n {
 			tk, err := w.Append(make([]byte, 1000))
-			must(t, err)
-			must(t, tk.Wait())
+			testkit.NoError(t, err)
+			testkit.NoError(t, tk.Wait())
 		}
 	}
 	write(9)
 	w.Home(j.LSN())
 	write(9)
 	for i := 0; restart && i < 2; i++ {
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 		j = open(t, fs, Options{})
 		w = stream(t, j, 1, nil)
 		write(2 * i)
@@ -39,20 +41,20 @@ func buildJournal(t *testing.T, restart bool) (fs vfs.FS, paths []string) {
 			paths = append(paths, "journal/"+s.name)
 		}
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	return fs, paths
 }
 
 // rewriteFile replaces a file's content by change's result.
 func rewriteFile(t *testing.T, fs vfs.FS, path string, change func([]byte) []byte) {
 	f, err := fs.Open(path)
-	must(t, err)
+	testkit.NoError(t, err)
 	b, err := readAll(f)
-	must(t, errors.Join(err, f.Close()))
+	testkit.NoError(t, errors.Join(err, f.Close()))
 	f, err = fs.Create(path, vfs.WriteCategoryUnspecified)
-	must(t, err)
+	testkit.NoError(t, err)
 	_, err = f.Write(change(b))
-	must(t, errors.Join(err, f.Close()))
+	testkit.NoError(t, errors.Join(err, f.Close()))
 }
 
 // TestLostFile: Open reports the loss or truncation of any file with unflushed records.
@@ -70,7 +72,7 @@ func TestLostFile(t *testing.T) {
 				t.Run(fmt.Sprintf("%s %d of %d", how, i+1, len(paths)), func(t *testing.T) {
 					fs, _ := buildJournal(t, restart)
 					if change == nil {
-						must(t, fs.Remove(path))
+						testkit.NoError(t, fs.Remove(path))
 					} else {
 						rewriteFile(t, fs, path, change)
 					}
@@ -87,7 +89,7 @@ func wantDamage(t *testing.T, fs vfs.FS) {
 	t.Helper()
 	j, err := Open(fs, "journal", Options{SegmentSize: lostSize, Fatal: func(err error) { t.Error(err) }})
 	if err == nil {
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 	}
 	if !errors.Is(err, ErrDamaged) {
 		t.Fatalf("got %v, want damage", err)
@@ -97,7 +99,7 @@ func wantDamage(t *testing.T, fs vfs.FS) {
 // TestLostExtent: the loss of the extent does not hide the loss of the newest file.
 func TestLostExtent(t *testing.T) {
 	fs, paths := buildJournal(t, false)
-	must(t, errors.Join(fs.Remove("journal/"+extentName), fs.Remove(paths[len(paths)-1])))
+	testkit.NoError(t, errors.Join(fs.Remove("journal/"+extentName), fs.Remove(paths[len(paths)-1])))
 	wantDamage(t, fs)
 	wantDamage(t, fs)
 }

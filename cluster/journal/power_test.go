@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestPowerLoss runs several seeded writers into a power loss. Every synced, unflushed
@@ -81,7 +83,7 @@ func TestPowerLoss(t *testing.T) {
 				close(ready)
 				ws[g] = w
 			}
-			must(t, j.Settle())
+			testkit.NoError(t, j.Settle())
 			crashAt := rng.IntN(120)
 			for range crashAt {
 				g := 1 + rng.IntN(3)
@@ -95,12 +97,12 @@ func TestPowerLoss(t *testing.T) {
 					app = ws[g].AppendLazy
 				}
 				tk, err := app(binary.BigEndian.AppendUint32(nil, uint32(n)), content(g, n))
-				must(t, err)
+				testkit.NoError(t, err)
 				mu.Lock()
 				tickets[g][n] = tk
 				mu.Unlock()
 				if rng.IntN(3) == 0 {
-					must(t, tk.Wait())
+					testkit.NoError(t, tk.Wait())
 					mu.Lock()
 					k.sure = max(k.sure, n)
 					mu.Unlock()
@@ -113,7 +115,7 @@ func TestPowerLoss(t *testing.T) {
 				snap[g] = *k
 			}
 			mu.Unlock()
-			must(t, j.Close())
+			testkit.NoError(t, j.Close())
 			for g := range have {
 				k := snap[g]
 				have[g] = &k
@@ -155,11 +157,11 @@ func powerLossAtEvery(t *testing.T, dice uint64) {
 		}))
 		j := open(t, fs, Options{SegmentSize: size, Segments: 3})
 		w := stream(t, j, 1, nil)
-		must(t, j.Settle())
+		testkit.NoError(t, j.Settle())
 		for i := 1; i <= n; i++ {
 			tk, err := w.Append(binary.BigEndian.AppendUint32(nil, uint32(i)), large(i))
-			must(t, err)
-			must(t, tk.Wait())
+			testkit.NoError(t, err)
+			testkit.NoError(t, tk.Wait())
 			mu.Lock()
 			sure = i
 			if i%5 == 0 {
@@ -170,7 +172,7 @@ func powerLossAtEvery(t *testing.T, dice uint64) {
 				w.Home(tk.End)
 			}
 		}
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 		mu.Lock()
 		done = after == nil
 		mu.Unlock()
@@ -198,7 +200,7 @@ func powerLossAtEvery(t *testing.T, dice uint64) {
 		if next != 0 && next <= sureThen || next == 0 && sureThen > homeThen {
 			t.Fatalf("before operation %d: ends before %d, %d were durable", k, next, sureThen)
 		}
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 	}
 }
 
@@ -220,23 +222,23 @@ func TestDamage(t *testing.T) {
 		w := stream(t, j, 1, nil)
 		for i := range 5 {
 			tk, err := w.Append(bytes.Repeat([]byte{byte(i)}, 1000))
-			must(t, err)
-			must(t, tk.Wait())
+			testkit.NoError(t, err)
+			testkit.NoError(t, tk.Wait())
 		}
 		name := j.segs[len(j.segs)-1].name
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 		return fs, "journal/" + name, int64(recordSize(1000))
 	}
 	flip := func(fs vfs.FS, name string, off int64) {
 		f, err := fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
-		must(t, err)
+		testkit.NoError(t, err)
 		b := make([]byte, 1)
 		_, err = f.ReadAt(b, off)
-		must(t, err)
+		testkit.NoError(t, err)
 		b[0] ^= 0x10
 		_, err = f.WriteAt(b, off)
-		must(t, err)
-		must(t, f.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, f.Close())
 	}
 	o := Options{Fatal: func(error) {}, SegmentSize: 1 << 16}
 	for i, at := range []int64{segHeader, segHeader + 1, segHeader + recHeader + 500} {
@@ -252,12 +254,12 @@ func TestDamage(t *testing.T) {
 	if got := replay(t, j, 1); len(got) != 4 {
 		t.Errorf("the torn tail left %d records of 4", len(got))
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 	fs, name, _ = build()
 	flip(fs, name, 3) // one header of two
 	j = open(t, fs, o)
 	if got := replay(t, j, 1); len(got) != 5 {
 		t.Errorf("one header flipped: %d records of 5", len(got))
 	}
-	must(t, j.Close())
+	testkit.NoError(t, j.Close())
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestCompactCrash opens what a crash leaves between any two steps of a
@@ -22,38 +23,26 @@ func TestCompactCrash(t *testing.T) {
 	o, disk := baseOptions(dir), vfs.NewCrashableMem()
 	o.Journal = openJournal(t, disk, journal.Options{})
 	s, err := Open(o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, err := range []error{
 		storeSynced(s, entries(1, 300, 3, "some mail")),
 		s.SetUint64([]byte(keyTerm), 4), s.SetUint64([]byte(keyVoteTerm), 4), s.Set([]byte(keyVoteCand), []byte("a node")),
 		s.DeleteRange(1, 250),
 		s.Close(),
 	} {
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	path := filepath.Join(dir, FileName)
 	old, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if s, err = Open(o); err == nil {
 		err = s.Compact()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	must(t, o.Journal.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 	fresh, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if bytes.Equal(old, fresh) {
 		t.Fatal("the compaction changed nothing")
 	}
@@ -62,17 +51,11 @@ func TestCompactCrash(t *testing.T) {
 		t.Helper()
 		o := o
 		o.Dir, o.Create = filepath.Join(t.TempDir(), "group"), false
-		if err := os.Mkdir(o.Dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(o.Dir, FileName), db, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.Mkdir(o.Dir, 0o700))
+		testkit.NoError(t, os.WriteFile(filepath.Join(o.Dir, FileName), db, 0o600))
 		left := filepath.Join(o.Dir, FileName+compactSuffix)
 		if beside != nil {
-			if err := os.WriteFile(left, beside, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, os.WriteFile(left, beside, 0o600))
 		}
 		o.Journal = openJournal(t, disk.CrashClone(vfs.CrashCloneCfg{}), journal.Options{})
 		s := mustOpen(t, o)
@@ -98,8 +81,8 @@ func TestCompactCrash(t *testing.T) {
 		if err := storeSynced(s, entries(301, 1, 4, "next")); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		must(t, s.Close())
-		must(t, o.Journal.Close())
+		testkit.NoError(t, s.Close())
+		testkit.NoError(t, o.Journal.Close())
 	}
 	const page = 4096
 	for cut := 0; cut <= len(fresh); cut += 2 * page {

@@ -10,13 +10,13 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDamagedPages: with any one page damaged, Open reports the damage or finds all
 // data. It never crashes the process, as a panic in bbolt's goroutine would.
 func TestDamagedPages(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	dir := t.TempDir()
 	o := testOptions(t, dir)
 	o.Create = true
@@ -26,17 +26,11 @@ func TestDamagedPages(t *testing.T) {
 	for i := range uint64(entries) {
 		logs = append(logs, &raft.Log{Index: i + 1, Term: 1, Data: bytes.Repeat([]byte{byte(i)}, 200)})
 	}
-	if err := storeSynced(s, logs); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, storeSynced(s, logs))
+	testkit.NoError(t, s.Close())
 	path := filepath.Join(dir, FileName)
 	good, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	page := os.Getpagesize()
 	rng := rand.New(rand.NewPCG(1, 2))
 	noticed := 0
@@ -62,9 +56,7 @@ func TestDamagedPages(t *testing.T) {
 			bad := bytes.Clone(good)
 			spoil(bad[at : at+page])
 			// A new file: bbolt keeps the lock of one that it gave up on.
-			if err := errors.Join(os.Remove(path), os.WriteFile(path, bad, 0o600)); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, errors.Join(os.Remove(path), os.WriteFile(path, bad, 0o600)))
 			s, err := Open(o)
 			if err != nil {
 				if !errors.Is(err, ErrDamaged) {
@@ -90,20 +82,20 @@ func TestTruncatedFile(t *testing.T) {
 	o := testOptions(t, t.TempDir())
 	s := mustOpen(t, o)
 	page := os.Getpagesize()
-	must(t, storeSynced(s, []*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 8*page)}}))
-	must(t, s.Compact()) // puts the entry at the end of the file
-	must(t, s.Close())
+	testkit.NoError(t, storeSynced(s, []*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 8*page)}}))
+	testkit.NoError(t, s.Compact()) // puts the entry at the end of the file
+	testkit.NoError(t, s.Close())
 	path := filepath.Join(o.Dir, FileName)
 	good, err := os.ReadFile(path)
-	must(t, err)
+	testkit.NoError(t, err)
 	o.Create, o.OnError = false, nil
 	for size := page / 2; size < min(len(good), 32*page); size += page / 2 {
-		must(t, errors.Join(os.Remove(path), os.WriteFile(path, good[:size], 0o600)))
+		testkit.NoError(t, errors.Join(os.Remove(path), os.WriteFile(path, good[:size], 0o600)))
 		s, err := Open(o)
 		if errors.Is(err, ErrDamaged) {
 			continue
 		}
-		must(t, err)
+		testkit.NoError(t, err)
 		if err := errors.Join(s.GetLog(1, new(raft.Log)), s.Close()); err != nil {
 			t.Fatalf("cut to %d bytes: %v", size, err)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // power is a disk whose power goes before operation k of journal and file. A
@@ -194,13 +195,13 @@ func powerLoss(t *testing.T, ahead bool) {
 		o.Fault = func(Op) error { p.step(); return nil }
 		o.Journal = openJournal(t, errorfs.Wrap(p.mem, p), opts)
 		s, err := Open(o)
-		must(t, err)
-		must(t, o.Journal.Settle())
+		testkit.NoError(t, err)
+		testkit.NoError(t, o.Journal.Settle())
 		// Count from here: a member whose creation did not finish holds no data.
 		made := p.n
-		must(t, m.script(s, rng, 40, ahead))
-		must(t, s.Close())
-		must(t, o.Journal.Close())
+		testkit.NoError(t, m.script(s, rng, 40, ahead))
+		testkit.NoError(t, s.Close())
+		testkit.NoError(t, o.Journal.Close())
 		if then == nil {
 			if k < 100 {
 				t.Fatalf("%d operations in all", p.n)
@@ -211,7 +212,7 @@ func powerLoss(t *testing.T, ahead bool) {
 			continue
 		}
 		dir := t.TempDir()
-		must(t, os.WriteFile(filepath.Join(dir, FileName), p.file, 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, FileName), p.file, 0o600))
 		for life := range 2 {
 			o = baseOptions(dir)
 			o.Create, o.CacheBytes = false, 1
@@ -223,9 +224,9 @@ func powerLoss(t *testing.T, ahead bool) {
 				t.Fatalf("before operation %d, life %d: %v", k, life, err)
 			}
 			if life == 0 {
-				must(t, o.Journal.Settle())
+				testkit.NoError(t, o.Journal.Settle())
 				last, _ := s.LastIndex()
-				must(t, storeSynced(s, entries(last+1, 1, 99, "after")))
+				testkit.NoError(t, storeSynced(s, entries(last+1, 1, 99, "after")))
 				then = &model{data: then.data, last: last + 1}
 				then.first, _ = s.FirstIndex()
 				then.data[last+1] = fmt.Sprintf("after %d", last+1)
@@ -233,13 +234,13 @@ func powerLoss(t *testing.T, ahead bool) {
 				o.Journal = nil
 				p.kept = p.kept.CrashClone(vfs.CrashCloneCfg{})
 				file, err := os.ReadFile(filepath.Join(dir, FileName))
-				must(t, err)
-				must(t, s.Close())
-				must(t, os.WriteFile(filepath.Join(dir, FileName), file, 0o600))
+				testkit.NoError(t, err)
+				testkit.NoError(t, s.Close())
+				testkit.NoError(t, os.WriteFile(filepath.Join(dir, FileName), file, 0o600))
 				continue
 			}
-			must(t, s.Close())
-			must(t, o.Journal.Close())
+			testkit.NoError(t, s.Close())
+			testkit.NoError(t, o.Journal.Close())
 		}
 	}
 }

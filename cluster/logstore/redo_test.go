@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func openJournal(t testing.TB, fs vfs.FS, o journal.Options) *journal.Journal {
@@ -27,17 +28,8 @@ func openJournal(t testing.TB, fs vfs.FS, o journal.Options) *journal.Journal {
 		o.Fatal = func(err error) { t.Errorf("journal: %v", err) }
 	}
 	j, err := journal.Open(fs, "journal", o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return j
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // TestDeletedStaysDeleted: a suffix that was deleted and stored anew is the new
@@ -48,25 +40,25 @@ func TestDeletedStaysDeleted(t *testing.T) {
 		o := baseOptions(dir)
 		o.Journal = openJournal(t, mem, journal.Options{})
 		s, err := Open(o)
-		must(t, err)
-		must(t, storeSynced(s, entries(1, 10, 1, "old")))
+		testkit.NoError(t, err)
+		testkit.NoError(t, storeSynced(s, entries(1, 10, 1, "old")))
 		if flushed {
 			s.redo.flushing.Lock()
-			must(t, s.flushPending())
+			testkit.NoError(t, s.flushPending())
 			s.redo.flushing.Unlock()
 		}
-		must(t, storeSynced(s, entries(11, 5, 1, "old")))
-		must(t, s.DeleteRange(4, 15))
+		testkit.NoError(t, storeSynced(s, entries(11, 5, 1, "old")))
+		testkit.NoError(t, s.DeleteRange(4, 15))
 		open := func(when string, last uint64, data string) {
 			t.Helper()
 			o := baseOptions(t.TempDir())
 			o.Create, o.CacheBytes = false, 1
 			o.Journal = openJournal(t, mem.CrashClone(vfs.CrashCloneCfg{}), journal.Options{})
 			b, err := os.ReadFile(filepath.Join(dir, FileName))
-			must(t, err)
-			must(t, os.WriteFile(filepath.Join(o.Dir, FileName), b, 0o600))
+			testkit.NoError(t, err)
+			testkit.NoError(t, os.WriteFile(filepath.Join(o.Dir, FileName), b, 0o600))
 			s, err := Open(o)
-			must(t, err)
+			testkit.NoError(t, err)
 			if got, _ := s.LastIndex(); got != last {
 				t.Errorf("flushed %t, %s: the log ends at %d, want %d", flushed, when, got, last)
 			}
@@ -74,14 +66,14 @@ func TestDeletedStaysDeleted(t *testing.T) {
 			if err := s.GetLog(last, &l); err != nil || string(l.Data) != fmt.Sprintf("%s %d", data, last) {
 				t.Errorf("flushed %t, %s: entry %d is %q, %v", flushed, when, last, l.Data, err)
 			}
-			must(t, s.Close())
-			must(t, o.Journal.Close())
+			testkit.NoError(t, s.Close())
+			testkit.NoError(t, o.Journal.Close())
 		}
 		open("deleted", 3, "old")
-		must(t, storeSynced(s, entries(4, 2, 2, "new")))
+		testkit.NoError(t, storeSynced(s, entries(4, 2, 2, "new")))
 		open("stored anew", 5, "new")
-		must(t, s.Close())
-		must(t, o.Journal.Close())
+		testkit.NoError(t, s.Close())
+		testkit.NoError(t, o.Journal.Close())
 	}
 }
 
@@ -92,38 +84,38 @@ func TestOtherJournal(t *testing.T) {
 	// A log from before there were journals gets one.
 	o := testOptions(t, dir)
 	s, err := Open(o)
-	must(t, err)
-	must(t, storeSynced(s, entries(1, 3, 1, "x")))
-	must(t, s.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, storeSynced(s, entries(1, 3, 1, "x")))
+	testkit.NoError(t, s.Close())
 	db, err := bbolt.Open(filepath.Join(dir, FileName), 0o600, nil)
-	must(t, err)
-	must(t, db.Update(func(tx *bbolt.Tx) error { return tx.Bucket([]byte("conf")).Delete([]byte(recordHome)) }))
-	must(t, db.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, db.Update(func(tx *bbolt.Tx) error { return tx.Bucket([]byte("conf")).Delete([]byte(recordHome)) }))
+	testkit.NoError(t, db.Close())
 	o.Create = false
 	o.Journal = openJournal(t, fs, journal.Options{})
 	s, err = Open(o)
-	must(t, err)
-	must(t, storeSynced(s, entries(4, 3, 1, "x")))
+	testkit.NoError(t, err)
+	testkit.NoError(t, storeSynced(s, entries(4, 3, 1, "x")))
 	if n := s.Stats().Flushes; n != 0 {
 		t.Errorf("%d flushes", n)
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 
 	p := o
 	p.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	if _, err := Open(p); !errors.Is(err, ErrDamaged) {
 		t.Errorf("opened with another journal: %v", err)
 	}
-	must(t, p.Journal.Close())
+	testkit.NoError(t, p.Journal.Close())
 	p.Journal = openJournal(t, fs, journal.Options{})
 	s, err = Open(p)
-	must(t, err)
+	testkit.NoError(t, err)
 	if last, _ := s.LastIndex(); last != 6 {
 		t.Errorf("the log ends at %d", last)
 	}
-	must(t, s.Close())
-	must(t, p.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, p.Journal.Close())
 }
 
 // TestMadeAnew: what the journal holds of a member that was removed does not
@@ -133,38 +125,38 @@ func TestMadeAnew(t *testing.T) {
 	o := baseOptions(dir)
 	o.Journal = openJournal(t, mem, journal.Options{})
 	s, err := Open(o)
-	must(t, err)
-	must(t, storeSynced(s, entries(1, 10, 1, "old")))
+	testkit.NoError(t, err)
+	testkit.NoError(t, storeSynced(s, entries(1, 10, 1, "old")))
 	left := mem.CrashClone(vfs.CrashCloneCfg{})
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 
-	must(t, os.RemoveAll(dir))
+	testkit.NoError(t, os.RemoveAll(dir))
 	o.Journal = openJournal(t, left, journal.Options{})
 	s, err = Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	if last, _ := s.LastIndex(); last != 0 {
 		t.Fatalf("a new log ends at %d", last)
 	}
-	must(t, storeSynced(s, entries(7, 2, 5, "new")))
+	testkit.NoError(t, storeSynced(s, entries(7, 2, 5, "new")))
 	left = left.CrashClone(vfs.CrashCloneCfg{})
 	file, err := os.ReadFile(filepath.Join(dir, FileName))
-	must(t, err)
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 
-	must(t, os.WriteFile(filepath.Join(dir, FileName), file, 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(dir, FileName), file, 0o600))
 	o.Create = false
 	o.Journal = openJournal(t, left, journal.Options{})
 	s, err = Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	first, _ := s.FirstIndex()
 	last, _ := s.LastIndex()
 	if first != 7 || last != 8 {
 		t.Fatalf("the log is [%d, %d]", first, last)
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }
 
 // TestJournalFails: a journal that can't write ends the store as a file that
@@ -186,8 +178,8 @@ func TestJournalFails(t *testing.T) {
 	reports := 0
 	o.OnError = func(error) { reports++ }
 	s, err := Open(o)
-	must(t, err)
-	must(t, storeSynced(s, entries(1, 1, 1, "x")))
+	testkit.NoError(t, err)
+	testkit.NoError(t, storeSynced(s, entries(1, 1, 1, "x")))
 	mu.Lock()
 	on = true
 	mu.Unlock()
@@ -203,8 +195,8 @@ func TestJournalFails(t *testing.T) {
 	if reports != 1 || ended != 1 {
 		t.Errorf("reported %d times by the store, %d by the journal", reports, ended)
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }
 
 // TestFlushFails: a failed flush stops the store, also while StoreLogs waits for it.
@@ -221,7 +213,7 @@ func TestFlushFails(t *testing.T) {
 	o.OnError = func(err error) { reports <- err }
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	s, err := Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	next := uint64(1)
 	for ; err == nil; next++ {
 		err = storeSynced(s, entries(next, 1, 1, strings.Repeat("x", 100<<10)))
@@ -229,8 +221,8 @@ func TestFlushFails(t *testing.T) {
 	if !errors.Is(err, broken) || !errors.Is(<-reports, broken) || len(reports) != 0 {
 		t.Errorf("stored %d: %v", next, err)
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }
 
 // TestBounded: pending entries are bounded, and a batch too large for the journal
@@ -249,7 +241,7 @@ func TestBounded(t *testing.T) {
 	}
 	o.Journal = openJournal(t, fs, journal.Options{})
 	s, err := Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	body := strings.Repeat("x", 64<<10)
 	const n = 300
 	done := make(chan error)
@@ -276,7 +268,7 @@ func TestBounded(t *testing.T) {
 	for end := false; !end; {
 		select {
 		case err := <-done:
-			must(t, err)
+			testkit.NoError(t, err)
 			end = true
 		default:
 		}
@@ -292,7 +284,7 @@ func TestBounded(t *testing.T) {
 		last, _ := s.LastIndex()
 		for i := uint64(1); i <= last; i++ {
 			var l raft.Log
-			must(t, s.GetLog(i, &l))
+			testkit.NoError(t, s.GetLog(i, &l))
 			if !bytes.HasSuffix(l.Data, fmt.Appendf(nil, " %d", i)) {
 				t.Fatalf("entry %d", i)
 			}
@@ -305,15 +297,15 @@ func TestBounded(t *testing.T) {
 	if s.Stats().Flushes == 0 {
 		t.Error("nothing was flushed")
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 	o.Create = false
 	o.Journal = openJournal(t, fs, journal.Options{})
 	s, err = Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	check()
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }
 
 // TestPendingEpoch: a log key is in use while an entry under it is only in the
@@ -324,39 +316,39 @@ func TestPendingEpoch(t *testing.T) {
 	o.Keys = keys
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	s, err := Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	oldest := func() uint32 {
 		t.Helper()
 		e, err := s.OldestEpoch()
-		must(t, err)
+		testkit.NoError(t, err)
 		return e
 	}
 	keys.epoch = 2
-	must(t, storeSynced(s, entries(1, 1, 1, "x")))
+	testkit.NoError(t, storeSynced(s, entries(1, 1, 1, "x")))
 	keys.epoch = 3
-	must(t, s.Compact()) // flushes the entry and rewrites the home record
-	must(t, storeSynced(s, entries(2, 1, 1, "x")))
+	testkit.NoError(t, s.Compact()) // flushes the entry and rewrites the home record
+	testkit.NoError(t, storeSynced(s, entries(2, 1, 1, "x")))
 	if e := oldest(); e != 2 {
 		t.Errorf("oldest epoch %d, want 2", e)
 	}
 	keys.epoch = 4
-	must(t, s.DeleteRange(1, 1))
-	must(t, s.Compact())
+	testkit.NoError(t, s.DeleteRange(1, 1))
+	testkit.NoError(t, s.Compact())
 	if e := oldest(); e != 3 {
 		t.Errorf("oldest epoch %d, want 3", e)
 	}
-	must(t, s.Empty())
-	must(t, storeSynced(s, entries(3, 1, 1, "x")))
+	testkit.NoError(t, s.Empty())
+	testkit.NoError(t, storeSynced(s, entries(3, 1, 1, "x")))
 	keys.epoch = 5
-	must(t, storeSynced(s, entries(4, 1, 1, "x")))
+	testkit.NoError(t, storeSynced(s, entries(4, 1, 1, "x")))
 	if len(s.redo.pending) != 2 {
 		t.Fatalf("%d pending", len(s.redo.pending))
 	}
 	if e := oldest(); e != 4 {
 		t.Errorf("oldest epoch %d, want 4", e)
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }
 
 // TestRenewTakesHome: when the journal is renewed nothing of the store is left
@@ -365,18 +357,18 @@ func TestRenewTakesHome(t *testing.T) {
 	o := baseOptions(t.TempDir())
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	s, err := Open(o)
-	must(t, err)
-	must(t, o.Journal.Settle())
-	must(t, storeSynced(s, entries(1, 20, 1, "x")))
-	must(t, o.Journal.Renew())
+	testkit.NoError(t, err)
+	testkit.NoError(t, o.Journal.Settle())
+	testkit.NoError(t, storeSynced(s, entries(1, 20, 1, "x")))
+	testkit.NoError(t, o.Journal.Renew())
 	if n := s.Stats().Flushes; n != 1 {
 		t.Errorf("%d flushes", n)
 	}
 	if n := o.Journal.Stats().Held; n != 0 {
 		t.Errorf("the journal holds %d bytes", n)
 	}
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }
 
 // goldenRedo is a record of the journal as it is in testdata/redo.txt.
@@ -388,15 +380,15 @@ func goldenRedo() []*raft.Log {
 
 func TestGoldenRedo(t *testing.T) {
 	b, err := os.ReadFile("testdata/redo.txt")
-	must(t, err)
+	testkit.NoError(t, err)
 	got := hex.EncodeToString(bytes.Join(encodeRedo(goldenRedo()), nil))
 	if got != strings.TrimSpace(string(b)) {
 		t.Errorf("golden bytes differ:\n%s", got)
 	}
 	raw, err := hex.DecodeString(strings.TrimSpace(string(b)))
-	must(t, err)
+	testkit.NoError(t, err)
 	logs, err := decodeRedo(raw)
-	must(t, err)
+	testkit.NoError(t, err)
 	for i, want := range goldenRedo() {
 		l := logs[i]
 		if l.Index != want.Index || l.Term != want.Term || l.Type != want.Type || !bytes.Equal(l.Data, want.Data) || !l.AppendedAt.Equal(want.AppendedAt) {
@@ -430,13 +422,9 @@ func FuzzRedo(f *testing.F) {
 func FuzzHome(f *testing.F) {
 	s := &Store{sealer: testSealer(), redo: &redo{id: journal.ID{1}}}
 	rec, err := s.homeRecord(7)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	plain, err := s.sealer.Open(nil, PurposeHome, 0, 0, 0, rec)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(plain)
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -452,16 +440,16 @@ func BenchmarkStoreLogsGroups(b *testing.B) {
 		b.Run(fmt.Sprintf("groups=%d", groups), func(b *testing.B) {
 			dir := b.TempDir()
 			j, err := journal.Open(vfs.Default, filepath.Join(dir, "journal"), journal.Options{Fatal: func(err error) { b.Error(err) }})
-			must(b, err)
+			testkit.NoError(b, err)
 			var stores []*Store
 			for g := range groups {
 				o := baseOptions(filepath.Join(dir, fmt.Sprint(g)))
 				o.NoSync, o.Group, o.Journal = false, cluster.GroupID(g), j
 				s, err := Open(o)
-				must(b, err)
+				testkit.NoError(b, err)
 				stores = append(stores, s)
 			}
-			must(b, j.Settle())
+			testkit.NoError(b, j.Settle())
 			body := strings.Repeat("x", 1500)
 			b.ResetTimer()
 			var wg sync.WaitGroup
@@ -478,9 +466,9 @@ func BenchmarkStoreLogsGroups(b *testing.B) {
 			wg.Wait()
 			b.StopTimer()
 			for _, s := range stores {
-				must(b, s.Close())
+				testkit.NoError(b, s.Close())
 			}
-			must(b, j.Close())
+			testkit.NoError(b, j.Close())
 		})
 	}
 }
@@ -492,19 +480,19 @@ func TestLargeComesAfter(t *testing.T) {
 	o := baseOptions(dir)
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{Linger: time.Hour})
 	s, err := Open(o)
-	must(t, err)
+	testkit.NoError(t, err)
 	w, err := o.Journal.Stream(journal.Stream{Group: o.Group, Kind: journal.KindBody}, nil)
-	must(t, err)
+	testkit.NoError(t, err)
 	lazy, err := w.AppendLazy([]byte("body"))
-	must(t, err)
-	must(t, storeSynced(s, entries(1, 1, 1, strings.Repeat("x", maxRedo+1))))
+	testkit.NoError(t, err)
+	testkit.NoError(t, storeSynced(s, entries(1, 1, 1, strings.Repeat("x", maxRedo+1))))
 	select {
 	case <-lazy.Done():
 	default:
 		t.Error("the entry is durable, what was appended before it is not")
 	}
 	w.Home(lazy.End)
-	must(t, w.Close())
-	must(t, s.Close())
-	must(t, o.Journal.Close())
+	testkit.NoError(t, w.Close())
+	testkit.NoError(t, s.Close())
+	testkit.NoError(t, o.Journal.Close())
 }

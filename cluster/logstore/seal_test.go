@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func testSealer() *Sealer { return NewSealer(cluster.NodeID{1, 2, 3}, 7, &testKeys{epoch: 1}) }
@@ -32,19 +33,13 @@ func TestGolden(t *testing.T) {
 		var b strings.Builder
 		for _, w := range want {
 			rec, err := s.Seal(nil, w.p, w.kind, w.index, w.term, w.plain)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			b.WriteString(w.name + " " + hex.EncodeToString(rec) + "\n")
 		}
-		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(path, []byte(b.String()), 0o644))
 	}
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	lines := strings.Fields(string(b))
 	if len(lines) != 2*len(want) {
 		t.Fatalf("%d fields in %s", len(lines), path)
@@ -83,9 +78,7 @@ func TestGolden(t *testing.T) {
 func FuzzRecord(f *testing.F) {
 	s := testSealer()
 	rec, err := s.Seal(nil, PurposeEntry, 0, 1, 1, []byte("plain"))
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(rec)
 	f.Add([]byte{})
 	f.Add([]byte{1, 0, 0, 0, 1})

@@ -18,7 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 type testKeys struct {
@@ -59,10 +59,10 @@ func testOptions(t testing.TB, dir string) Options {
 func restartJournal(t testing.TB, o *Options) (restart func()) {
 	fs := vfs.NewMem()
 	j := openJournal(t, fs, journal.Options{})
-	t.Cleanup(func() { must(t, j.Close()) })
+	t.Cleanup(func() { testkit.NoError(t, j.Close()) })
 	o.Journal = j
 	return func() {
-		must(t, j.Close())
+		testkit.NoError(t, j.Close())
 		j = openJournal(t, fs, journal.Options{})
 		o.Journal = j
 	}
@@ -71,9 +71,7 @@ func restartJournal(t testing.TB, o *Options) (restart func()) {
 func mustOpen(t testing.TB, o Options) *Store {
 	t.Helper()
 	s, err := Open(o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
@@ -109,14 +107,10 @@ func TestRoundTrip(t *testing.T) {
 		{Index: 6, Term: 2, Type: raft.LogNoop},
 		{Index: 7, Term: 3, Type: raft.LogCommand, Data: []byte("d"), Extensions: []byte("ext")},
 	}
-	if err := storeSynced(s, logs); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, storeSynced(s, logs))
 	for _, want := range logs {
 		var got raft.Log
-		if err := s.GetLog(want.Index, &got); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.GetLog(want.Index, &got))
 		if got.Index != want.Index || got.Term != want.Term || got.Type != want.Type ||
 			!bytes.Equal(got.Data, want.Data) || !bytes.Equal(got.Extensions, want.Extensions) || !got.AppendedAt.Equal(want.AppendedAt) {
 			t.Fatalf("got %+v, want %+v", got, want)
@@ -133,7 +127,7 @@ func TestRoundTrip(t *testing.T) {
 // TestTwin runs random operations against the store and against a map, with a
 // cache too small for all of it, and reopens now and then.
 func TestTwin(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -246,9 +240,7 @@ func TestContiguous(t *testing.T) {
 	if m, ok := any(s).(raft.MonotonicLogStore); !ok || !m.IsMonotonic() {
 		t.Fatal("the store must be monotonic")
 	}
-	if err := storeSynced(s, entries(1, 3, 1, "x")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, storeSynced(s, entries(1, 3, 1, "x")))
 	if err := storeSynced(s, entries(5, 1, 1, "x")); !errors.Is(err, ErrGap) {
 		t.Fatalf("a gap was stored: %v", err)
 	}
@@ -279,13 +271,9 @@ func TestVoteIsOneWrite(t *testing.T) {
 		}
 		return s.Set([]byte("LastVoteCand"), []byte(cand))
 	}
-	if err := s.SetUint64([]byte("CurrentTerm"), 4); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.SetUint64([]byte("CurrentTerm"), 4))
 	writes = 0
-	if err := vote(4, "a"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, vote(4, "a"))
 	if writes != 1 {
 		t.Fatalf("a vote took %d writes", writes)
 	}
@@ -293,9 +281,7 @@ func TestVoteIsOneWrite(t *testing.T) {
 	if err := vote(5, "b"); err == nil {
 		t.Fatal("a vote that failed to be written was granted")
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Close())
 	o.Fault, o.Create = nil, false
 	s = mustOpen(t, o)
 	term, err := s.GetUint64([]byte("LastVoteTerm"))
@@ -350,9 +336,7 @@ func TestErrorAtOperation(t *testing.T) {
 		if !failed || reports.Load() != 1 {
 			t.Fatalf("k=%d: failed %t, %d reports", k, failed, reports.Load())
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Close())
 		o.Fault, o.Create = nil, false
 		restart()
 		s = mustOpen(t, o)
@@ -371,9 +355,7 @@ func TestMissingAndForeign(t *testing.T) {
 	}
 	o.Create = true
 	s := mustOpen(t, o)
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Close())
 	for name, change := range map[string]func(*Options){
 		"node":  func(o *Options) { o.Node[3]++ },
 		"group": func(o *Options) { o.Group++ },
@@ -384,9 +366,7 @@ func TestMissingAndForeign(t *testing.T) {
 			t.Errorf("a log of another %s was opened: %v", name, err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(dir, FileName), bytes.Repeat([]byte("garbage"), 5000), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(filepath.Join(dir, FileName), bytes.Repeat([]byte("garbage"), 5000), 0o600))
 	if _, err := Open(o); !errors.Is(err, ErrDamaged) {
 		t.Fatalf("garbage was opened: %v", err)
 	}
@@ -397,27 +377,17 @@ func TestDamage(t *testing.T) {
 	dir := t.TempDir()
 	o := testOptions(t, dir)
 	s := mustOpen(t, o)
-	if err := storeSynced(s, entries(1, 3, 1, "content")); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.SetUint64([]byte("CurrentTerm"), 3); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, storeSynced(s, entries(1, 3, 1, "content")))
+	testkit.NoError(t, s.SetUint64([]byte("CurrentTerm"), 3))
+	testkit.NoError(t, s.Close())
 	edit := func(bucket, key string, f func([]byte) []byte) {
 		db, err := bbolt.Open(filepath.Join(dir, FileName), 0o600, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		err = db.Update(func(tx *bbolt.Tx) error {
 			b := tx.Bucket([]byte(bucket))
 			return b.Put([]byte(key), f(bytes.Clone(b.Get([]byte(key)))))
 		})
-		if err := errors.Join(err, db.Close()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(err, db.Close()))
 	}
 	o.Create = false
 	two := string([]byte{0, 0, 0, 0, 0, 0, 0, 2})
@@ -432,26 +402,20 @@ func TestDamage(t *testing.T) {
 	if err := s.GetLog(2, &l); !errors.Is(err, ErrDamaged) {
 		t.Fatalf("a flipped bit was not noticed: %v", err)
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Close())
 	// It is remembered: the same record may not be read at the next start.
 	forget := func() {
 		if _, err := Open(o); !errors.Is(err, ErrDamaged) {
 			t.Fatalf("a log that was found damaged was opened: %v", err)
 		}
-		if err := os.Remove(filepath.Join(dir, condemnedName)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.Remove(filepath.Join(dir, condemnedName)))
 	}
 	forget()
 	s = mustOpen(t, o)
 	if n, err := s.Scrub(t.Context(), func() {}); !errors.Is(err, ErrDamaged) || n != 1 {
 		t.Fatalf("a scrub found %d sound entries before the damaged one: %v", n, err)
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Close())
 	forget()
 	// A good record in another's place does not pass for it.
 	edit("logs", two, func([]byte) []byte { return kept })
@@ -460,9 +424,7 @@ func TestDamage(t *testing.T) {
 	if err := s.GetLog(3, &l); !errors.Is(err, ErrDamaged) {
 		t.Fatalf("a record in another's place was not noticed: %v", err)
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Close())
 	forget()
 	edit("conf", recordVote, func(v []byte) []byte { v[len(v)-1] ^= 0x80; return v })
 	if _, err := Open(o); !errors.Is(err, ErrDamaged) {
@@ -491,9 +453,7 @@ func TestBusy(t *testing.T) {
 		t.Fatal("not busy within a write")
 	}
 	close(hang)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-done)
 	if s.Busy() != 0 {
 		t.Fatal("busy after the write")
 	}
@@ -509,9 +469,7 @@ func BenchmarkStoreLogs(b *testing.B) {
 			next := uint64(1)
 			b.ReportAllocs()
 			for b.Loop() {
-				if err := storeSynced(s, entries(next, n, 1, body)); err != nil {
-					b.Fatal(err)
-				}
+				testkit.NoError(b, storeSynced(s, entries(next, n, 1, body)))
 				next += n
 			}
 		})

@@ -1,6 +1,10 @@
 package logstore
 
-import "testing"
+import (
+	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
+)
 
 // TestScrubMeetsTruncation: entries that a new leader takes back while the log is
 // being read again are no damage.
@@ -9,9 +13,7 @@ func TestScrubMeetsTruncation(t *testing.T) {
 	o.CacheBytes = 1
 	o.OnError = func(err error) { t.Errorf("the log is given up: %v", err) }
 	s := mustOpen(t, o)
-	if err := storeSynced(s, entries(1, 300, 1, "old")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, storeSynced(s, entries(1, 300, 1, "old")))
 	if err := s.Compact(); err != nil { // nothing is only in the journal
 		t.Fatal(err)
 	}

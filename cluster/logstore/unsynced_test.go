@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // stallable is a disk whose syncs wait for a value on the channel, if it is set.
@@ -44,16 +45,16 @@ func openStallable(t *testing.T) (*Store, *stallable) {
 	}()
 	o.Journal = openJournal(t, errorfs.Wrap(vfs.NewMem(), d), journal.Options{Fatal: func(error) { failed = true }})
 	s, err := Open(o)
-	must(t, err)
-	must(t, s.StoreLogs(entries(1, 1, 1, "x")))
-	must(t, s.WaitDurable(1))
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.StoreLogs(entries(1, 1, 1, "x")))
+	testkit.NoError(t, s.WaitDurable(1))
 	opened <- struct{}{}
 	t.Cleanup(func() {
 		close(d.word)
 		if err := s.Close(); err != nil && !failed {
 			t.Error(err)
 		}
-		must(t, o.Journal.Close())
+		testkit.NoError(t, o.Journal.Close())
 	})
 	return s, d
 }
@@ -78,13 +79,13 @@ func waits(t *testing.T, what string, ch <-chan error) {
 // needs them durable waits.
 func TestAhead(t *testing.T) {
 	s, d := openStallable(t)
-	must(t, s.StoreLogs(entries(2, 2, 1, "x")))
+	testkit.NoError(t, s.StoreLogs(entries(2, 2, 1, "x")))
 	var l raft.Log
-	must(t, s.GetLog(3, &l))
+	testkit.NoError(t, s.GetLog(3, &l))
 	if last, _ := s.LastIndex(); string(l.Data) != "x 3" || last != 3 || s.Durable() != 1 {
 		t.Errorf("entry 3 is %q, the log ends at %d, durable is %d", l.Data, last, s.Durable())
 	}
-	must(t, s.WaitDurable(1))
+	testkit.NoError(t, s.WaitDurable(1))
 	if s.Busy() == 0 {
 		t.Error("the disk owes nothing")
 	}
@@ -92,12 +93,12 @@ func TestAhead(t *testing.T) {
 	waits(t, "WaitDurable", two)
 	// A flush takes only entries that are durable in the journal, because their bodies
 	// precede them there.
-	must(t, s.Compact())
+	testkit.NoError(t, s.Compact())
 	if last, err := s.db.LastIndex(); err != nil || last != 1 {
 		t.Errorf("the file has %d entries, %v", last, err)
 	}
 	d.allow(nil)
-	must(t, <-two)
+	testkit.NoError(t, <-two)
 	if s.Durable() != 3 || s.Busy() != 0 {
 		t.Errorf("durable is %d, busy %v", s.Durable(), s.Busy())
 	}
@@ -108,14 +109,14 @@ func TestAhead(t *testing.T) {
 	stored := goes(func() error { return s.StoreLogs(conf) })
 	waits(t, "a configuration", stored)
 	d.allow(nil)
-	must(t, <-stored)
+	testkit.NoError(t, <-stored)
 
 	// Deleting an unsynced suffix waits for its sync.
-	must(t, s.StoreLogs(entries(6, 1, 1, "x")))
+	testkit.NoError(t, s.StoreLogs(entries(6, 1, 1, "x")))
 	cut := goes(func() error { return s.DeleteRange(6, 6) })
 	waits(t, "DeleteRange", cut)
 	d.allow(nil)
-	must(t, <-cut)
+	testkit.NoError(t, <-cut)
 	if s.Durable() != 5 {
 		t.Errorf("durable is %d", s.Durable())
 	}
@@ -126,7 +127,7 @@ func TestAheadFails(t *testing.T) {
 	s, d := openStallable(t)
 	reports := 0
 	s.o.OnError = func(error) { reports++ }
-	must(t, s.StoreLogs(entries(2, 1, 1, "x")))
+	testkit.NoError(t, s.StoreLogs(entries(2, 1, 1, "x")))
 	d.allow(errorfs.ErrInjected)
 	if err := s.WaitDurable(2); err == nil {
 		t.Error("durable on a disk that failed")

@@ -3,6 +3,8 @@ package logstore
 import (
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestVoteAndCompact: Compact cannot replace the file between the write of a vote and
@@ -30,13 +32,9 @@ func TestVoteAndCompact(t *testing.T) {
 			return 0 // none yet
 		}
 		plain, err := s.sealer.Open(nil, PurposeVote, 0, 0, 0, rec)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		v, err := decodeVote(plain)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return v.term
 	}
 	for deadline := time.Now().Add(10 * time.Second); term() != 7; {
@@ -52,7 +50,5 @@ func TestVoteAndCompact(t *testing.T) {
 		}
 	}
 	s.mu.Unlock()
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-done)
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestFormingWaits: each fault alone keeps a group from getting accounts.
@@ -45,9 +46,7 @@ func TestLeaveBeforeFormingGroupStarts(t *testing.T) {
 	w.conf[2] = &conf{servers: slices.Clone(w.conf[1].servers)}
 	w.row(nodes[1].id, func(n *Node) { n.Leaving = true })
 	for _, want := range []int{2, 2, 1} {
-		if err := errors.Join(nodes[0].step(), nodes[1].step()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(nodes[0].step(), nodes[1].step()))
 		if got := w.conf[cluster.Directory].servers; len(got) != want {
 			t.Fatalf("the directory has %v, want %d servers", got, want)
 		}

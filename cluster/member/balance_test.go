@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/fitness"
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // ail makes nodes report themselves as degraded.
@@ -65,9 +66,7 @@ func TestPreferred(t *testing.T) {
 			slices.Reverse(w.conf[tc.g].servers) // the order is by id, not as listed
 			r, _ := f.Replica(tc.g)
 			servers, err := r.Servers()
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			got, far := preferredLeader(tc.g, f.id, servers, w.nodes, f.m.Reports(t.Context()), r.Report())
 			if far || got[0] != tc.want {
 				t.Errorf("preferred %d, far %v, want %d", got[0], far, tc.want)
@@ -91,9 +90,7 @@ func story(t *testing.T, w *world, f *fakeNode, seconds int, at map[int]func()) 
 		if do := at[s]; do != nil {
 			do()
 		}
-		if err := f.step(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, f.step())
 		for _, l := range w.took() {
 			got = append(got, fmt.Sprintf("%d: %s", s, l))
 		}
@@ -190,9 +187,7 @@ func TestSpreadSettles(t *testing.T) {
 				if f.down {
 					continue
 				}
-				if err := f.step(); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, f.step())
 			}
 			moves += len(w.took())
 			w.advance(time.Second)

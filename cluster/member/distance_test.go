@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // distances holds round trips in milliseconds. The smaller node number comes first.
@@ -136,9 +137,7 @@ func TestLeadersFollowDistance(t *testing.T) {
 		}
 		for _, f := range all {
 			f.m.now = time.Now
-			if err := f.m.saveMembers(w.nodes, w.groups); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, f.m.saveMembers(w.nodes, w.groups))
 		}
 		for _, f := range all {
 			f.m.Start()

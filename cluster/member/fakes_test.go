@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // world is a cluster without Raft, disks or network: one member store, groups that
@@ -93,17 +94,13 @@ func (w *world) node(n byte, listed bool) *fakeNode {
 		f.say[g] = &GroupReport{Complete: true, Applied: 5000}
 	}
 	l, _, err := LoadLocal(facts{})
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	testkit.NoError(w.t, err)
 	f.local = l
 	row := Node{ID: f.id, Name: fmt.Sprintf("node%d", n), Address: fmt.Sprintf("192.0.2.%d:7000", n), PublicKey: []byte{n}, Level: 1}
 	if listed {
 		w.nodes = append(w.nodes, row)
 	}
-	if err := l.Update(func(i *Identity) { i.Node, i.Name, i.Peers = f.id, row.Name, slices.Clone(w.nodes) }); err != nil {
-		w.t.Fatal(err)
-	}
+	testkit.NoError(w.t, l.Update(func(i *Identity) { i.Node, i.Name, i.Peers = f.id, row.Name, slices.Clone(w.nodes) }))
 	f.m = New(Config{
 		Self: f.id, Version: "v", Level: 1, Local: l, Store: fakeStore{f}, Levels: w, Host: f, Peers: f,
 		Log: slog.New(slog.DiscardHandler), Removed: func() { f.removed++ },

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -19,13 +20,9 @@ import (
 func newRing(t *testing.T) *keyring.Ring {
 	t.Helper()
 	dir := t.TempDir()
-	if err := keyring.CreateFileKey(filepath.Join(dir, "key")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, keyring.CreateFileKey(filepath.Join(dir, "key")))
 	r, err := keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: filepath.Join(dir, "key")})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(r.Close)
 	return r
 }
@@ -43,18 +40,14 @@ func found(t *testing.T) (*world, *founder) {
 	t.Helper()
 	ring := newRing(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := ln.Close(); err != nil {
 			t.Error(err)
 		}
 	})
 	id, err := Init(ring, "first", ln.Addr().String(), 2, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	w := newWorld(t)
 	w.now = time.Now()
 	f := w.node(1, false)
@@ -66,17 +59,13 @@ func found(t *testing.T) (*world, *founder) {
 	w.on = map[cluster.NodeID]*fakeNode{id.Node: f}
 	w.conf[0].leader = id.Node
 	w.conf[0].servers = []Server{{ID: id.Node.String() + ".1", Node: id.Node, Voter: true}}
-	if err := f.step(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.step())
 	keyDER, cert, ok := ring.Identity()
 	if !ok {
 		t.Fatal("no certificate after init")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(keyDER)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	conf := &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{JoinALPN},
 		Certificates: []tls.Certificate{{Certificate: [][]byte{cert, id.CA}, PrivateKey: key}},
@@ -110,14 +99,10 @@ func found(t *testing.T) (*world, *founder) {
 func (f *founder) token(t *testing.T, ttl time.Duration) *pki.Token {
 	t.Helper()
 	tok, _, err := f.m.NewToken(t.Context(), ttl)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// It goes through its text, as it does between operators.
 	tok, err = pki.ParseToken(tok.Text())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return tok
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // FuzzServe sends arbitrary member requests. The server never panics, answers in JSON,
@@ -59,9 +60,7 @@ func FuzzReport(f *testing.F) {
 func FuzzReadFrame(f *testing.F) {
 	frame := func(v any) []byte {
 		var b bytes.Buffer
-		if err := writeFrame(&b, v); err != nil {
-			f.Fatal(err)
-		}
+		testkit.NoError(f, writeFrame(&b, v))
 		return b.Bytes()
 	}
 	req := frame(joinRequest{Token: []byte{1}, CSR: []byte{2}, Proof: []byte{3}, Node: nid(1).String(), Name: "n", Address: "a:1", Level: 1})

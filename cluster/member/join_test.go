@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -45,9 +46,7 @@ func TestInit(t *testing.T) {
 			t.Errorf("identity %+v", got)
 		}
 		ca, err := pki.ParseCACert(got.CA)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		_, cert, _ := ring.Identity()
 		p, err := pki.VerifyPeer([][]byte{cert}, []*x509.Certificate{ca}, got.Cluster, time.Now())
 		if err != nil || p.NodeID != id.Node.String() || !bytes.Equal(p.SPKI, got.Peers[0].PublicKey) {
@@ -69,15 +68,11 @@ func TestJoin(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := f.ring.UseRoot(2); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.ring.UseRoot(2))
 	tok := f.token(t, 0)
 	ring := newRing(t)
 	id, err := Join(t.Context(), ring, tok, "second", joinerAddr, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	again, err := Join(t.Context(), ring, tok, "second", joinerAddr, 1)
 	if err != nil || again.Node != id.Node {
 		t.Fatalf("the same again: %v, %v", again.Node, err)
@@ -102,9 +97,7 @@ func TestJoin(t *testing.T) {
 		t.Error("index key differs")
 	}
 	ca, err := pki.ParseCACert(id.CA)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, cert, _ := ring.Identity()
 	p, err := pki.VerifyPeer([][]byte{cert}, []*x509.Certificate{ca}, id.Cluster, time.Now())
 	if err != nil || p.NodeID != id.Node.String() || !bytes.Equal(p.SPKI, w.nodes[1].PublicKey) {
@@ -119,9 +112,7 @@ func TestJoin(t *testing.T) {
 func forged(t *testing.T, f *founder, tok *pki.Token) *pki.Token {
 	t.Helper()
 	bad, err := pki.NewToken(tok.Addrs, tok.CA)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	bad.ID = tok.ID
 	return bad
 }
@@ -137,9 +128,7 @@ func TestJoinRefused(t *testing.T) {
 		{name: "wrong secret", tok: func(t *testing.T, w *world, f *founder) *pki.Token { return forged(t, f, f.token(t, 0)) }, want: "no such join token"},
 		{name: "unknown token", tok: func(t *testing.T, w *world, f *founder) *pki.Token {
 			tok, err := pki.NewToken([]string{f.addr}, pki.Fingerprint(f.fakeNode.local.Identity().CA))
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			return tok
 		}, want: "no such join token"},
 		{name: "expired", tok: func(t *testing.T, w *world, f *founder) *pki.Token {
@@ -295,13 +284,9 @@ func TestJoinTriesAll(t *testing.T) {
 	_, f := found(t)
 	tok := f.token(t, 0)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	dead := ln.Addr().String()
-	if err := ln.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, ln.Close())
 	tok.Addrs = []string{dead, f.addr}
 	if _, err := Join(t.Context(), newRing(t), tok, "second", joinerAddr, 1); err != nil {
 		t.Error(err)
@@ -318,32 +303,22 @@ func TestJoinProofIsBound(t *testing.T) {
 	w, f := found(t)
 	tok := f.token(t, 0)
 	node, _, csr, err := newNode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, _, otherCSR, err := newNode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 
 	exp, otherExp := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	proof, err := tok.Prove(exp, csr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ask := func(csr, exporter []byte) joinReply {
 		t.Helper()
 		a, b := net.Pipe()
 		defer a.Close()
 		done := make(chan struct{})
 		go func() { defer close(done); f.m.ServeJoin(t.Context(), b, exporter) }()
-		if err := writeFrame(a, joinRequest{Level: 1, Token: tok.ID[:], CSR: csr, Proof: proof[:], Node: node.String(), Name: "x", Address: joinerAddr}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, writeFrame(a, joinRequest{Level: 1, Token: tok.ID[:], CSR: csr, Proof: proof[:], Node: node.String(), Name: "x", Address: joinerAddr}))
 		var reply joinReply
-		if err := readFrame(a, &reply); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, readFrame(a, &reply))
 		<-done
 		return reply
 	}
@@ -373,14 +348,10 @@ func TestJoinTakenID(t *testing.T) {
 	w, f := found(t)
 	tok := f.token(t, 0)
 	_, _, csr, err := newNode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	exp := make([]byte, 32)
 	proof, err := tok.Prove(exp, csr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, _, err = f.m.grantJoin(t.Context(), &joinRequest{
 		Level: 1, Token: tok.ID[:], CSR: csr, Proof: proof[:], Node: f.fakeNode.id.String(), Name: "thief", Address: joinerAddr,
 	}, exp)
@@ -451,17 +422,11 @@ func TestRenew(t *testing.T) {
 		t.Error("the new certificate is not kept")
 	}
 	ca, err := pki.ParseCACert(f.fakeNode.local.Identity().CA)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	key, err := x509.ParsePKCS8PrivateKey(keyDER)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	spki, err := x509.MarshalPKIXPublicKey(key.(crypto.Signer).Public())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	p, err := pki.VerifyPeer([][]byte{c}, []*x509.Certificate{ca}, f.fakeNode.local.Identity().Cluster, later)
 	if err != nil || p.Expired || !bytes.Equal(p.SPKI, spki) {
 		t.Errorf("renewed: %+v, %v", p, err)
@@ -477,9 +442,7 @@ func TestNewToken(t *testing.T) {
 		t.Errorf("token %v until %v: %v", tok.Addrs, expires, err)
 	}
 	v, err := tok.Verifier()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if bytes.Contains(w.tokens[string(tok.ID[:])].Verifier, v[:]) {
 		t.Error("the verifier is not sealed")
 	}

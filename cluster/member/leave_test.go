@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestRisk(t *testing.T) {
@@ -88,9 +89,7 @@ func TestRisk(t *testing.T) {
 				tc.set(w)
 			}
 			s, err := all[0].m.surveyGroups(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			err = s.checkRemovalRisk(nid(tc.leaving), tc.accepted)
 			want := cluster.ErrQuorum
 			if tc.names == RiskOneCopy {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func (w *world) Level(g cluster.GroupID) uint32 {
@@ -45,9 +46,7 @@ func TestRaiseLevels(t *testing.T) {
 				n.m.Level = 3
 			}
 			tc.set(w, nodes[0], nodes[2])
-			if err := nodes[0].step(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, nodes[0].step())
 			if dir, mail := w.Level(cluster.Directory), w.Level(1); dir != tc.want || mail != tc.want {
 				t.Errorf("directory at %d, mail group at %d, want %d", dir, mail, tc.want)
 			}
@@ -57,9 +56,7 @@ func TestRaiseLevels(t *testing.T) {
 
 func TestJoinTooOld(t *testing.T) {
 	w, f := found(t)
-	if err := w.Raise(t.Context(), cluster.Directory, 2); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Raise(t.Context(), cluster.Directory, 2))
 	tok := f.token(t, 0)
 	if _, err := Join(t.Context(), newRing(t), tok, "second", joinerAddr, 1); !errors.Is(err, ErrTooOld) {
 		t.Fatalf("join at level 1: %v", err)
@@ -74,12 +71,8 @@ func TestSeedRaisesAllGroups(t *testing.T) {
 	f := w.node(1, false)
 	f.m.Level = 3
 	w.conf[0].leader = f.id
-	if err := f.local.Update(func(i *Identity) { i.Seed = &Seed{MailGroups: 2} }); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.m.seedDirectory(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.local.Update(func(i *Identity) { i.Seed = &Seed{MailGroups: 2} }))
+	testkit.NoError(t, f.m.seedDirectory(t.Context()))
 	for g := range cluster.GroupID(3) {
 		if got := w.Level(g); got != 3 {
 			t.Errorf("group %s is at level %d, want 3", g, got)

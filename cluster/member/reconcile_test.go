@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestReconcile lets the leader of one mail group look once at what the member store
@@ -123,9 +124,7 @@ func TestReconcileConverges(t *testing.T) {
 	settle := func() {
 		t.Helper()
 		for range 50 {
-			if err := f.step(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, f.step())
 			if len(w.took()) == 0 {
 				return
 			}
@@ -182,9 +181,7 @@ func TestCut(t *testing.T) {
 		if i == 1 {
 			w.drop(nid(3))
 		}
-		if err := f[1].step(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, f[1].step())
 	}
 	if !slices.Equal(f[1].cut, []cluster.NodeID{nid(3)}) {
 		t.Errorf("cut %v", f[1].cut)
@@ -264,9 +261,7 @@ func TestGone(t *testing.T) {
 			tc.set(w, me)
 			at := 0
 			for i := 1; i <= 2*refusedTimes && at == 0; i++ {
-				if err := me.step(); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, me.step())
 				if me.removed > 0 {
 					at = i
 				}
@@ -293,17 +288,13 @@ func TestCutAfterStart(t *testing.T) {
 	w := newWorld(t)
 	f := w.cluster(3)
 	f[2].behind = []Node{}
-	if err := f[2].step(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f[2].step())
 	if len(f[2].cut) > 0 {
 		t.Fatalf("cut %v without a member store", f[2].cut)
 	}
 	w.drop(f[1].id)
 	f[2].behind = nil
-	if err := f[2].step(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f[2].step())
 	if !slices.Equal(f[2].cut, []cluster.NodeID{f[1].id}) {
 		t.Fatalf("cut %v, not the node that is no member any more", f[2].cut)
 	}
@@ -325,9 +316,7 @@ func TestMoved(t *testing.T) {
 	f[2].m.Address = "198.51.100.7:7000"
 	f[2].adrift = true // it hears of no leader
 	for range 2 {
-		if err := f[2].step(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, f[2].step())
 	}
 	if at() != "198.51.100.7:7000" || writes != 1 {
 		t.Errorf("the member store has %s after %d writes", at(), writes)
@@ -350,9 +339,7 @@ func TestMovedBack(t *testing.T) {
 	}{{away, 1}, {home, 0}} {
 		all[step.down].down = true
 		all[2].m.Address = step.addr
-		if err := all[2].step(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, all[2].step())
 		all[step.down].down = false
 		w.advance(movedFor)
 		for _, f := range all[:2] {
@@ -392,9 +379,7 @@ func TestGoneInARow(t *testing.T) {
 	step := func(times int) {
 		t.Helper()
 		for range times {
-			if err := me.step(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, me.step())
 		}
 	}
 	w.drop(me.id)
@@ -421,11 +406,9 @@ func TestSeed(t *testing.T) {
 		w.conf[0].leader = f.id
 		w.conf[0].servers = []Server{{ID: f.id.String() + ".1", Node: f.id, Voter: true}}
 		row := Node{ID: f.id, Name: "node1", Address: "192.0.2.1:7000", PublicKey: f.key()}
-		if err := f.local.Update(func(i *Identity) {
+		testkit.NoError(t, f.local.Update(func(i *Identity) {
 			i.Seed, i.Peers = &Seed{CAKey: []byte("sealed"), MailGroups: 3}, []Node{row}
-		}); err != nil {
-			t.Fatal(err)
-		}
+		}))
 		n, failed := 0, false
 		w.fail = func(string) error {
 			if n++; n == k+1 {
@@ -444,13 +427,9 @@ func TestSeed(t *testing.T) {
 		// The process ends and begins again; then once more after all is done.
 		for range 2 {
 			l, _, err := LoadLocal(f.local.facts)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			f.local, f.m.Local = l, l
-			if err := f.step(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, f.step())
 		}
 		if f.local.Identity().Seed != nil || string(w.ca) != "sealed" ||
 			!slices.Equal(w.groups, []cluster.GroupID{1, 2, 3}) || len(w.nodes) != 1 {
@@ -469,13 +448,9 @@ func TestSeed(t *testing.T) {
 func TestSeedNeedsLeader(t *testing.T) {
 	w := newWorld(t)
 	f := w.node(1, false)
-	if err := f.local.Update(func(i *Identity) { i.Seed = &Seed{MailGroups: 1} }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.local.Update(func(i *Identity) { i.Seed = &Seed{MailGroups: 1} }))
 	w.fail = func(op string) error { t.Errorf("%s", op); return errInjected }
-	if err := f.step(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.step())
 }
 
 func TestAdmit(t *testing.T) {
@@ -496,9 +471,7 @@ func TestAdmit(t *testing.T) {
 		t.Errorf("evicted: %v", err)
 	}
 	f.behind = []Node{}
-	if err := f.local.Update(func(i *Identity) { i.Peers = []Node{{ID: nid(2), Address: "a:1", PublicKey: []byte{2}}} }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.local.Update(func(i *Identity) { i.Peers = []Node{{ID: nid(2), Address: "a:1", PublicKey: []byte{2}}} }))
 	if err := f.m.Admit(nid(2), []byte{2}); err != nil {
 		t.Errorf("before the directory is here: %v", err)
 	}

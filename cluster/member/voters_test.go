@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // newSites returns a world that has grown to one node for each letter, which names its site.
@@ -40,9 +41,7 @@ func (w *world) settleVoters() (changes []string) {
 			if w.on[c.leader].down {
 				c.leader = c.servers[slices.IndexFunc(c.servers, func(s Server) bool { return s.Voter && !w.on[s.Node].down })].Node
 			}
-			if err := w.on[c.leader].step(); err != nil {
-				w.t.Fatal(err)
-			}
+			testkit.NoError(w.t, w.on[c.leader].step())
 			if !w.takeCensus(g).CountVoters().HasMajority() {
 				w.t.Fatalf("no majority after %v", append(changes, w.took()...))
 			}
@@ -249,9 +248,7 @@ func TestEvictionOfOtherHistoryNeedsConsent(t *testing.T) {
 	all := w.cluster(3)
 	all[2].say[1].AlarmCode = condition.HistoryForked.Code
 	s, err := all[0].m.surveyGroups(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if err := s.checkRemovalRisk(nid(3), nil); !errors.Is(err, cluster.ErrRefused) {
 		t.Errorf("without consent: %v", err)
 	}

@@ -20,7 +20,7 @@ import (
 	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -75,18 +75,11 @@ func newTestCluster(t *testing.T, voters int, sites ...string) *testCluster {
 	return c
 }
 
-func (c *testCluster) must(err error) {
-	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-}
-
 // addMember starts a new node. Only the first one is listed by itself.
 func (c *testCluster) addMember() *testMember {
 	number := byte(len(c.members) + 1)
 	local, _, err := member.LoadLocal(facts{})
-	c.must(err)
+	testkit.NoError(c.t, err)
 	m := &testMember{
 		c:        c,
 		row:      member.Node{ID: cluster.NodeID{number}, Name: fmt.Sprint("node", number)},
@@ -104,7 +97,7 @@ func (c *testCluster) addMember() *testMember {
 	for _, other := range c.members {
 		c.net.SetDistance(m.row.ID, other.row.ID, testRoundTrip)
 	}
-	c.must(local.Update(func(i *member.Identity) {
+	testkit.NoError(c.t, local.Update(func(i *member.Identity) {
 		*i = member.Identity{Node: m.row.ID, Name: m.row.Name, Groups: testGroups, Peers: []member.Node{m.row}}
 		if number == 1 {
 			i.Seed = &member.Seed{}
@@ -123,13 +116,13 @@ func (m *testMember) start() {
 	fatal := func(err error) { c.t.Errorf("%s has stopped: %v", m.row.Name, err) }
 	var err error
 	m.journal, err = journal.Open(m.disk, "journal", journal.Options{SegmentSize: 64 << 10, Fatal: fatal})
-	c.must(err)
+	testkit.NoError(c.t, err)
 	m.peers = c.net.Node(m.row.ID)
 	m.node = New(Config{
 		Dir: m.dir, Local: m.local, Peers: m.peers, Gate: grouptest.NewGate(), Keys: grouptest.Keys(1),
 		Layer: func(g cluster.GroupID) raft.StreamLayer {
 			s, err := m.peers.Stream(g)
-			c.must(err)
+			testkit.NoError(c.t, err)
 			return s
 		},
 		Tuning:  group.Tuning{CheckEvery: -1},
@@ -141,8 +134,8 @@ func (m *testMember) start() {
 		Log:     slog.New(slog.DiscardHandler),
 		Journal: m.journal,
 	})
-	c.must(m.node.Start())
-	c.must(m.journal.Settle())
+	testkit.NoError(c.t, m.node.Start())
+	testkit.NoError(c.t, m.journal.Settle())
 	store := testStore{m: m, node: m.node}
 	m.manager = member.New(member.Config{
 		Self: m.row.ID, Site: m.row.Site, Level: testLevel, Local: m.local, Store: store, Levels: store,
@@ -164,15 +157,15 @@ func (c *testCluster) cutPower(members ...*testMember) {
 		m.isRunning = false
 		m.manager.Close()
 		for g, r := range m.node.groups {
-			c.must(r.Abandon())
+			testkit.NoError(c.t, r.Abandon())
 			if g != cluster.Directory { // the real directory syncs the rows of members
 				m.machines[g].Crash()
 			}
 		}
 		_, _, err := m.machines[cluster.Directory].Sync()
-		c.must(err)
+		testkit.NoError(c.t, err)
 		m.disk = m.disk.CrashClone(vfs.CrashCloneCfg{})
-		c.must(m.journal.Close())
+		testkit.NoError(c.t, m.journal.Close())
 	}
 }
 
@@ -202,7 +195,7 @@ func (c *testCluster) evictNode(m *testMember) {
 func (c *testCluster) repeatUntilDone(what string, f func(context.Context) error) {
 	c.t.Helper()
 	var err error
-	isDone := waittest.Poll(2*time.Minute, 100*time.Millisecond, func() bool {
+	isDone := testkit.Poll(2*time.Minute, 100*time.Millisecond, func() bool {
 		ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 		defer cancel()
 		err = f(ctx)

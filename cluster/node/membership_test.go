@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/group"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // audiences are the sets of nodes that a leader still reaches in its last moment. The fourth node is
@@ -29,7 +28,7 @@ var audiences = map[string][]int{
 // failure. prepare returns the function that makes the change; it must be safe to repeat. The cluster
 // must end with the given number of voters.
 func loseLeaderAtEachStep(t *testing.T, steps, voters int, prepare func(*testCluster) func(context.Context) error) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for step := 1; step <= steps; step++ {
 		for name, audience := range audiences {
 			for _, cutsPower := range []bool{false, true} {
@@ -138,14 +137,14 @@ func TestReplicaRejoinsWithItsState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestCluster(t, 3)
 		m := c.members[2]
-		c.must(putValue(t.Context(), m.node, 1, "before", "yes"))
+		testkit.NoError(t, putValue(t.Context(), m.node, 1, "before", "yes"))
 		_, _, err := m.machines[1].Sync()
-		c.must(err)
+		testkit.NoError(t, err)
 		c.cutPower(m)
-		c.must(putValue(t.Context(), c.members[0].node, 1, "after", "yes"))
-		c.must(os.RemoveAll(GroupDir(m.dir, 1)))
+		testkit.NoError(t, putValue(t.Context(), c.members[0].node, 1, "after", "yes"))
+		testkit.NoError(t, os.RemoveAll(GroupDir(m.dir, 1)))
 		m.start()
-		waittest.Until(t, time.Minute, "the new incarnation votes", func() bool {
+		testkit.WaitUntil(t, time.Minute, "the new incarnation votes", func() bool {
 			return slices.Contains(m.node.groups[1].Configuration(), group.Member{Node: m.row.ID, Incarnation: 2, Voter: true})
 		})
 		c.cutPower(c.members[0])

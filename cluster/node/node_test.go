@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 type facts map[string][]byte
@@ -57,17 +58,13 @@ func newHost(t *testing.T, seed *member.Seed, groups ...cluster.GroupID) *host {
 func (h *host) local() *member.Local {
 	h.t.Helper()
 	l, _, err := member.LoadLocal(h.facts)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	testkit.NoError(h.t, err)
 	return l
 }
 
 func (h *host) update(f func(*member.Identity)) {
 	h.t.Helper()
-	if err := h.local().Update(f); err != nil {
-		h.t.Fatal(err)
-	}
+	testkit.NoError(h.t, h.local().Update(f))
 }
 
 func (h *host) start() error {
@@ -83,9 +80,7 @@ func (h *host) start() error {
 		Dir: h.dir, Local: h.local(), Peers: peers, Gate: grouptest.NewGate(), Keys: grouptest.Keys(1),
 		Layer: func(g cluster.GroupID) raft.StreamLayer {
 			s, err := peers.Stream(g)
-			if err != nil {
-				h.t.Fatal(err)
-			}
+			testkit.NoError(h.t, err)
 			return s
 		},
 		Tuning: group.Tuning{Heartbeat: 50 * time.Millisecond, Commit: 5 * time.Millisecond, CheckEvery: -1, CallWait: time.Second},
@@ -114,12 +109,8 @@ func (h *host) start() error {
 
 func (h *host) stop() {
 	h.t.Helper()
-	if err := h.n.Close(); err != nil {
-		h.t.Fatal(err)
-	}
-	if err := h.journal.Close(); err != nil {
-		h.t.Fatal(err)
-	}
+	testkit.NoError(h.t, h.n.Close())
+	testkit.NoError(h.t, h.journal.Close())
 }
 
 func (h *host) leads(g cluster.GroupID) {
@@ -138,9 +129,7 @@ func (h *host) leads(g cluster.GroupID) {
 // and never takes it again when the log is lost.
 func TestIncarnations(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0, 1)
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	h.leads(0)
 	h.leads(1)
 	if !slices.Equal(h.started, []cluster.GroupID{0, 1}) || !slices.Equal(h.n.Mail(), []cluster.GroupID{1}) ||
@@ -154,9 +143,7 @@ func TestIncarnations(t *testing.T) {
 	h.update(func(i *member.Identity) { i.Seed = nil })
 
 	// As it was.
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	h.leads(1)
 	if len(h.resets) != 0 || h.local().Identity().Incarnations[1] != 1 {
 		t.Errorf("begun anew: %v", h.resets)
@@ -165,12 +152,8 @@ func TestIncarnations(t *testing.T) {
 	h.stop()
 
 	// One group's log is lost: that group begins anew, without a vote.
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.RemoveAll(dir))
+	testkit.NoError(t, h.start())
 	h.leads(0)
 	if len(h.resets) != 0 {
 		t.Errorf("reset %v", h.resets)
@@ -189,9 +172,7 @@ func TestIncarnations(t *testing.T) {
 	h.stop()
 
 	// And that is remembered.
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	if inc := h.local().Identity().Incarnations[1]; inc != 2 || len(h.resets) != 0 {
 		t.Errorf("incarnation %d, reset %v", inc, h.resets)
 	}
@@ -203,9 +184,7 @@ func TestJournal(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0, 1)
 	begin := func(what string, inc uint32, resets ...cluster.GroupID) {
 		t.Helper()
-		if err := h.start(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, h.start())
 		if got := h.local().Identity().Incarnations; got[0] != inc || got[1] != inc || !slices.Equal(h.resets, resets) {
 			t.Fatalf("%s: incarnations %v, reset %v", what, got, h.resets)
 		}
@@ -232,13 +211,9 @@ func TestJournal(t *testing.T) {
 		t.Fatalf("files %v, %v", files, err)
 	}
 	f, err := os.OpenFile(files[0], os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, err = f.WriteAt([]byte("XXXXXXXX"), 80) // within the first record
-	if err := errors.Join(err, f.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, f.Close()))
 	begin("damaged", 2)
 	h.stop()
 	if _, err := os.Stat(damagedJournal(h.dir)); err != nil {
@@ -252,9 +227,7 @@ func TestJournal(t *testing.T) {
 	}
 	begin("after that", 2)
 	h.stop()
-	if err := os.RemoveAll(JournalDir(h.dir)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.RemoveAll(JournalDir(h.dir)))
 	begin("gone", 3)
 	h.stop()
 }
@@ -263,18 +236,14 @@ func TestJournal(t *testing.T) {
 // Without peers, it does not start.
 func TestLastCopyIsKept(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0, 1)
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	h.leads(0)
 	h.leads(1)
 	dir := h.n.groupDir(1)
 	h.stop()
 	self := member.Node{ID: h.id}
 	h.update(func(i *member.Identity) { i.Seed, i.Peers = nil, []member.Node{self} })
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.RemoveAll(dir))
 	for range 2 { // a second attempt has the same result
 		if err := h.start(); err == nil || len(h.resets) != 0 {
 			t.Fatalf("%v, reset %v", err, h.resets)
@@ -293,9 +262,7 @@ func TestLastCopyIsKept(t *testing.T) {
 func TestCrashBeforeCreate(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0)
 	h.update(func(i *member.Identity) { i.Incarnations = map[cluster.GroupID]uint32{0: 1} })
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	h.leads(0)
 	if inc := h.local().Identity().Incarnations[0]; inc != 2 {
 		t.Errorf("incarnation %d", inc)
@@ -307,15 +274,11 @@ func TestCrashBeforeCreate(t *testing.T) {
 // its files but no member begins that group again.
 func TestCrashBeforeBootstrap(t *testing.T) {
 	h := newHost(t, nil, 0, 1) // makes the files, and waits to be taken in
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	h.stop()
 	h.update(func(i *member.Identity) { i.Seed = &member.Seed{} })
 	for range 2 {
-		if err := h.start(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, h.start())
 		h.leads(0)
 		h.leads(1)
 		h.stop()
@@ -328,13 +291,9 @@ func TestCrashBeforeBootstrap(t *testing.T) {
 // TestEnsureGroup: a group the directory names is opened once and remembered.
 func TestEnsureGroup(t *testing.T) {
 	h := newHost(t, nil)
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	for range 2 {
-		if err := h.n.EnsureGroup(5); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, h.n.EnsureGroup(5))
 	}
 	if !slices.Equal(h.started, []cluster.GroupID{5}) || !slices.Equal(h.local().Identity().Groups, []cluster.GroupID{5}) {
 		t.Errorf("started %v, remembered %v", h.started, h.local().Identity().Groups)
@@ -352,9 +311,7 @@ func TestFormingGroup(t *testing.T) {
 	voters := []cluster.NodeID{h.id, {2}, {3}}
 	ensure := func(incarnation uint32, servers int) {
 		t.Helper()
-		if err := errors.Join(h.start(), h.n.EnsureGroup(5, voters...), h.n.EnsureGroup(6, voters[1:]...)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(h.start(), h.n.EnsureGroup(5, voters...), h.n.EnsureGroup(6, voters[1:]...)))
 		if got := h.local().Identity().Incarnations[5]; got != incarnation || len(h.n.Members(5)) != servers {
 			t.Errorf("incarnation %d with members %v, want %d with %d", got, h.n.Members(5), incarnation, servers)
 		}
@@ -369,9 +326,7 @@ func TestFormingGroup(t *testing.T) {
 		i.Groups, i.Incarnations = []cluster.GroupID{6}, map[cluster.GroupID]uint32{6: 1}
 	})
 	ensure(1, 3)
-	if err := os.RemoveAll(GroupDir(h.dir, 5)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.RemoveAll(GroupDir(h.dir, 5)))
 	h.update(func(i *member.Identity) { i.Groups = []cluster.GroupID{6} }) // so that EnsureGroup finds the loss
 	ensure(2, 0)
 }
@@ -380,22 +335,16 @@ func TestFormingGroup(t *testing.T) {
 // the node has voted. Its replica then counts as copied; that of a later group does not.
 func TestFormingGroupInCopy(t *testing.T) {
 	h := newHost(t, &member.Seed{}, cluster.Directory)
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	h.stop()
 	h.update(func(i *member.Identity) { i.Seed = nil })
 	origin := filepath.Join(h.dir, OriginFile)
-	if err := os.WriteFile(origin, []byte("1"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(origin, []byte("1"), 0o600))
 	if copied, _ := isCopy(h.dir); !copied {
 		t.Skip("files have no identity here")
 	}
 	h.forming = []cluster.GroupID{5}
-	if err := h.start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.start())
 	defer h.stop()
 	for deadline := time.Now().Add(time.Minute); h.n.isCopied(cluster.Directory); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {

@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group/grouptest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fetchWorld is a source with a filled machine, and a call that may fail.
@@ -73,15 +74,11 @@ func TestFetch(t *testing.T) {
 		o := w.options(to)
 		o.AtLeast = uint64(records)
 		f, err := Fetch(context.Background(), o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if f.Index != uint64(records) || f.Term != 2 || f.SourceTerm != 5 || !reflect.DeepEqual(f.Configuration, testConf(3)) {
 			t.Fatalf("fetched %+v", f)
 		}
-		if err := f.Stage.Install(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, f.Stage.Install())
 		a, _ := w.m.Digest()
 		if b, _ := to.Digest(); a != b {
 			t.Fatal("the states differ")
@@ -111,12 +108,8 @@ func TestFetchResumes(t *testing.T) {
 	w.lose = func(n int) bool { return n%4 == 2 }
 	to := grouptest.NewMachine()
 	f, err := Fetch(context.Background(), w.options(to))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := f.Stage.Install(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, f.Stage.Install())
 	if a, _ := w.m.Digest(); a != first(to.Digest()) {
 		t.Fatal("the states differ")
 	}
@@ -180,14 +173,10 @@ func TestFetchFails(t *testing.T) {
 		t.Fatal("a damaged block was installed")
 	}
 	// No more than so many sessions; a node has one.
-	if err := w.src.Sweep(time.Now().Add(time.Hour)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.src.Sweep(time.Now().Add(time.Hour)))
 	open := func(from byte) byte {
 		b, err := w.src.Handle(ctx, cluster.NodeID{from}, []byte{opOpen})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return b[0]
 	}
 	for i, c := range []struct{ from, want byte }{{1, statusOK}, {1, statusOK}, {2, statusOK}, {3, statusRefused}} {
@@ -195,9 +184,7 @@ func TestFetchFails(t *testing.T) {
 			t.Fatalf("open %d by %d: status %d", i, c.from, got)
 		}
 	}
-	if err := w.src.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.src.Close())
 	if open(1) != statusRefused || w.m.Views() != 0 || w.held != 0 {
 		t.Fatalf("after Close: %d views, %d holds", w.m.Views(), w.held)
 	}

@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/logstore"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var testNode = cluster.NodeID{1, 2, 3}
@@ -43,9 +44,7 @@ func testMarker(index uint64) Marker {
 func openStore(t testing.TB, fs vfs.FS, durable uint64) *Store {
 	t.Helper()
 	s, err := Open(Options{FS: fs, Dir: "markers", Node: testNode, Group: 7, Sealer: testSealer(), Durable: func() uint64 { return durable }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return s
 }
 
@@ -53,9 +52,7 @@ func TestMarkers(t *testing.T) {
 	fs := vfs.NewMem()
 	s := openStore(t, fs, 100)
 	for _, i := range []uint64{10, 20, 20, 30} {
-		if err := s.Put(testMarker(i)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Put(testMarker(i)))
 	}
 	if err := s.Put(testMarker(25)); !errors.Is(err, ErrOlder) {
 		t.Fatalf("an older marker was taken: %v", err)
@@ -69,9 +66,7 @@ func TestMarkers(t *testing.T) {
 		t.Fatalf("newest %+v", m)
 	}
 	meta, r, err := s.Open(list[0].ID)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b, err := io.ReadAll(r)
 	if err != nil || int64(len(b)) != meta.Size {
 		t.Fatalf("%d bytes of %d, %v", len(b), meta.Size, err)
@@ -97,29 +92,21 @@ func TestOldMarkersStayGone(t *testing.T) {
 	mem := vfs.NewCrashableMem()
 	s := openStore(t, mem, 100)
 	for _, i := range []uint64{10, 20, 30, 40} {
-		if err := s.Put(testMarker(i)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Put(testMarker(i)))
 	}
 	crashed := mem.CrashClone(vfs.CrashCloneCfg{})
 	names, err := crashed.List("markers")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	slices.Sort(names)
 	if want := []string{markerName(30), markerName(40)}; !slices.Equal(names, want) {
 		t.Errorf("after a loss of power: %q, want %q", names, want)
 	}
 	f, err := crashed.Create(mem.PathJoin("markers", markerName(5)), vfs.WriteCategoryUnspecified)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := f.Write([]byte("sealed under a key that is gone")); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.Close())
 	s = openStore(t, crashed, 100)
 	if m, ok := s.Newest(); !ok || m.Index != 40 {
 		t.Errorf("newest %+v", m)
@@ -133,13 +120,9 @@ func TestOldMarkersStayGone(t *testing.T) {
 func TestSink(t *testing.T) {
 	durable := uint64(9)
 	s, err := Open(Options{FS: vfs.NewMem(), Dir: "m", Sealer: testSealer(), Durable: func() uint64 { return durable }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	sink, err := s.Create(1, 10, 2, testConf(1), 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if s.Any() {
 		t.Fatal("Create made a marker")
 	}
@@ -147,24 +130,18 @@ func TestSink(t *testing.T) {
 		t.Fatal("a marker above the durable state was made")
 	}
 	durable = 10
-	if sink, err = s.Create(1, 10, 2, testConf(1), 1, nil); err != nil {
-		t.Fatal(err)
-	}
+	sink, err = s.Create(1, 10, 2, testConf(1), 1, nil)
+	testkit.NoError(t, err)
 	if _, err := sink.Write([]byte("x")); err == nil {
 		t.Fatal("a marker took bytes")
 	}
-	if err := sink.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, sink.Close())
 	if m, ok := s.Newest(); !ok || m.Index != 10 {
 		t.Fatal("no marker")
 	}
-	if sink, err = s.Create(1, 20, 2, testConf(1), 1, nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(sink.Cancel(), sink.Close()); err != nil {
-		t.Fatal(err)
-	}
+	sink, err = s.Create(1, 20, 2, testConf(1), 1, nil)
+	testkit.NoError(t, err)
+	testkit.NoError(t, errors.Join(sink.Cancel(), sink.Close()))
 	if m, _ := s.Newest(); m.Index != 10 {
 		t.Fatal("a cancelled marker was made")
 	}
@@ -173,14 +150,10 @@ func TestSink(t *testing.T) {
 // TestPin: while a fetch goes on, senders offer the marker it began under.
 func TestPin(t *testing.T) {
 	s := openStore(t, vfs.NewMem(), 100)
-	if err := s.Put(testMarker(10)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Put(testMarker(10)))
 	pinned, release := s.Pin()
 	for _, i := range []uint64{20, 30, 40, 50} {
-		if err := s.Put(testMarker(i)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Put(testMarker(i)))
 	}
 	list, err := s.List()
 	if err != nil || pinned.Index != 10 || list[0].Index != 10 {
@@ -200,16 +173,10 @@ func TestPin(t *testing.T) {
 // that nobody has.
 func TestPinOfReplacedState(t *testing.T) {
 	s := openStore(t, vfs.NewMem(), 100)
-	if err := s.Put(testMarker(10)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Put(testMarker(10)))
 	_, release := s.Pin()
-	if err := s.StageInstall(testMarker(60)); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.CommitInstall(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.StageInstall(testMarker(60)))
+	testkit.NoError(t, s.CommitInstall())
 	list, err := s.List()
 	if err != nil || list[0].Index != 60 {
 		t.Fatalf("offered %d, %v", list[0].Index, err)
@@ -299,25 +266,17 @@ func TestCrash(t *testing.T) {
 func TestSyncOrder(t *testing.T) {
 	var b strings.Builder
 	mem := vfs.NewMem()
-	if err := mem.MkdirAll("markers", 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, mem.MkdirAll("markers", 0o700))
 	fs := vfs.WithLogging(mem, func(f string, args ...any) { fmt.Fprintf(&b, f+"\n", args...) })
 	s, err := Open(Options{FS: fs, Dir: "markers", Node: testNode, Group: 7, Sealer: testSealer(), Durable: func() uint64 { return 100 }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b.Reset()
 	for _, err := range []error{s.Put(testMarker(1)), s.Put(testMarker(2)), s.StageInstall(testMarker(9)), s.CommitInstall()} {
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	const path = "testdata/syncs.txt"
 	if os.Getenv("UPDATE_GOLDEN") != "" {
-		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(path, []byte(b.String()), 0o644))
 	}
 	want, err := os.ReadFile(path)
 	if err != nil || string(want) != b.String() {
@@ -329,29 +288,19 @@ func TestGolden(t *testing.T) {
 	const path = "testdata/formats.txt"
 	ticket := Offer{Group: 7, Index: 30, Term: 2, Source: testNode}
 	conf, err := AppendConfiguration(nil, testConf(3))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		marker, err := testMarker(42).encode(testSealer())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		out := fmt.Sprintf("ticket %x\nconfiguration %x\nmarker %x\n", ticket.Encode(), conf, marker)
-		if err := os.WriteFile(path, []byte(out), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(path, []byte(out), 0o644))
 	}
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	f := strings.Fields(string(b))
 	get := func(i int) []byte {
 		b, err := hex.DecodeString(f[i])
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return b
 	}
 	if !bytes.Equal(get(1), ticket.Encode()) || !bytes.Equal(get(3), conf) {
@@ -383,9 +332,7 @@ func FuzzOffer(f *testing.F) {
 
 func FuzzConfiguration(f *testing.F) {
 	b, err := AppendConfiguration(nil, testConf(3))
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, rest, err := DecodeConfiguration(b)

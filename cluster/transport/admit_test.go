@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -24,11 +24,11 @@ func TestEviction(t *testing.T) {
 	a.Handle(cluster.MethodForward, echo)
 	b.Handle(cluster.MethodForward, echo)
 	ctx := t.Context()
-	must[[]byte](t)(a.Call(ctx, b.id, cluster.MethodForward))
-	must[[]byte](t)(b.Call(ctx, a.id, cluster.MethodForward))
+	testkit.Must(a.Call(ctx, b.id, cluster.MethodForward))
+	testkit.Must(b.Call(ctx, a.id, cluster.MethodForward))
 	w.evict(b.id)
 	a.Disconnect(b.id)
-	waittest.Until(t, time.Minute, "connections are cut", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
+	testkit.WaitUntil(t, time.Minute, "connections are cut", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
 	for range 50 {
 		// The error lets the node detect its eviction.
 		if _, err := b.Call(ctx, a.id, cluster.MethodForward); !errors.Is(err, ErrNotSent) || !errors.Is(err, cluster.ErrNotMember) {
@@ -58,7 +58,7 @@ func TestOtherCluster(t *testing.T) {
 	w := newWorld(t)
 	a := w.start(w.config(1))
 	old := w.config(2)
-	oldCA := must[*pki.CA](t)(pki.NewCA("test.0", time.Now()))
+	oldCA := testkit.Must(pki.NewCA("test.0", time.Now()))
 	cert, _ := identity(t, oldCA, old.Self)
 	old.ClusterID = "test.0"
 	old.CAs = func() []*x509.Certificate { return []*x509.Certificate{oldCA.Cert()} }
@@ -79,13 +79,13 @@ func TestOtherCluster(t *testing.T) {
 // newer incarnation (H18). The newer node is not notified.
 func TestSuperseded(t *testing.T) {
 	w := newWorld(t)
-	w.ca = must[*pki.CA](t)(pki.NewCA("ab.2", time.Now()))
+	w.ca = testkit.Must(pki.NewCA("ab.2", time.Now()))
 	cfg := w.config(1)
 	cfg.ClusterID = "ab.2"
 	old := w.config(2)
-	oldCA := must[*pki.CA](t)(pki.NewCA("ab.1", time.Now()))
-	proof := must[[]byte](t)(oldCA.Succession(w.ca.Cert(), time.Now()))
-	chain := must[*tls.Certificate](t)(cfg.Certificate())
+	oldCA := testkit.Must(pki.NewCA("ab.1", time.Now()))
+	proof := testkit.Must(oldCA.Succession(w.ca.Cert(), time.Now()))
+	chain := testkit.Must(cfg.Certificate())
 	cfg.Certificate = func() (*tls.Certificate, error) {
 		c := *chain
 		c.Certificate = append(c.Certificate[:len(c.Certificate):len(c.Certificate)], proof)
@@ -125,8 +125,8 @@ func TestOwnID(t *testing.T) {
 	w := newWorld(t)
 	a := w.start(w.config(1))
 	copyOf := a.cfg
-	twin := must[*Transport](t)(New(copyOf))
-	defer func() { noErr(t, twin.Close()) }()
+	twin := testkit.Must(New(copyOf))
+	defer func() { testkit.NoError(t, twin.Close()) }()
 	if _, err := twin.dial(t.Context(), nodeID(2), alpnRPC); !errors.Is(err, errNoAddr) {
 		t.Fatal(err)
 	}
@@ -150,8 +150,8 @@ func TestWrongAddress(t *testing.T) {
 func TestJoin(t *testing.T) {
 	w := newWorld(t)
 	cfg := w.config(1)
-	tok := must[*pki.Token](t)(pki.NewToken([]string{"x:1"}, pki.Fingerprint(w.ca.Cert().Raw)))
-	verifier := must[[32]byte](t)(tok.Verifier())
+	tok := testkit.Must(pki.NewToken([]string{"x:1"}, pki.Fingerprint(w.ca.Cert().Raw)))
+	verifier := testkit.Must(tok.Verifier())
 	cfg.Join = func(ctx context.Context, conn net.Conn, exporter []byte) {
 		msg := make([]byte, 32+3)
 		if _, err := io.ReadFull(conn, msg); err != nil {
@@ -170,7 +170,7 @@ func TestJoin(t *testing.T) {
 	dial := func(n *testNode) (*tls.Conn, error) {
 		return tls.Dial("tcp", n.addr, &tls.Config{NextProtos: []string{alpnJoin}, InsecureSkipVerify: true})
 	}
-	jc := must[*tls.Conn](t)(dial(a))
+	jc := testkit.Must(dial(a))
 	defer jc.Close()
 	var shown [][]byte
 	for _, c := range jc.ConnectionState().PeerCertificates {
@@ -179,9 +179,9 @@ func TestJoin(t *testing.T) {
 	if _, p, err := pki.VerifyPinned(shown, tok.CA, time.Now()); err != nil || p.NodeID != a.id.String() {
 		t.Fatalf("joined at %v: %v", p, err)
 	}
-	proof := must[[32]byte](t)(tok.Prove(must[[]byte](t)(exportJoin(jc)), []byte("csr")))
-	must[int](t)(jc.Write(append(proof[:], "csr"...)))
-	if got := must[[]byte](t)(io.ReadAll(jc)); string(got) != "ok" {
+	proof := testkit.Must(tok.Prove(testkit.Must(exportJoin(jc)), []byte("csr")))
+	testkit.Must(jc.Write(append(proof[:], "csr"...)))
+	if got := testkit.Must(io.ReadAll(jc)); string(got) != "ok" {
 		t.Fatalf("answer %q", got)
 	}
 	b := w.start(w.config(2))
@@ -214,13 +214,13 @@ func TestStrangers(t *testing.T) {
 			t.Errorf("%s: was answered", name)
 		}
 	}
-	c := must[net.Conn](t)(net.Dial("tcp", a.addr))
-	must[int](t)(c.Write([]byte("GET / HTTP/1.1\r\n\r\n")))
+	c := testkit.Must(net.Dial("tcp", a.addr))
+	testkit.Must(c.Write([]byte("GET / HTTP/1.1\r\n\r\n")))
 	if _, err := io.ReadAll(c); err != nil && !errors.Is(err, net.ErrClosed) && !strings.Contains(err.Error(), "reset") {
 		t.Error(err)
 	}
 	c.Close()
-	waittest.Until(t, time.Minute, "all refusals are counted", func() bool { return a.Stats().Refused >= 6 })
+	testkit.WaitUntil(t, time.Minute, "all refusals are counted", func() bool { return a.Stats().Refused >= 6 })
 	if n := a.Stats().Open; n != 0 {
 		t.Errorf("%d connections stay open", n)
 	}

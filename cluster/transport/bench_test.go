@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func cpuTime(b *testing.B) time.Duration {
 	var ru syscall.Rusage
-	noErr(b, syscall.Getrusage(syscall.RUSAGE_SELF, &ru))
+	testkit.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &ru))
 	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
 }
 

@@ -14,8 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/admission"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // cable relays bytes between a dialer and an address. It can be cut silently, like a
@@ -30,7 +29,7 @@ type cable struct {
 }
 
 func newCable(t testing.TB, to string) *cable {
-	c := &cable{ln: must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))}
+	c := &cable{ln: testkit.Must(net.Listen("tcp", "127.0.0.1:0"))}
 	c.wg.Go(func() {
 		for {
 			in, err := c.ln.Accept()
@@ -84,7 +83,7 @@ func (c *cable) carry(from, to net.Conn) {
 // TestHalfOpen: a connection whose other side has fallen silent is given up
 // on both sides, and the calls on it end.
 func TestHalfOpen(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.pairPinging(200 * time.Millisecond)
@@ -119,7 +118,7 @@ func TestHalfOpen(t *testing.T) {
 		t.Errorf("call over a dead line: %v", err)
 	}
 	line.dead.Store(false)
-	waittest.Until(t, time.Minute, "the line is used again", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the line is used again", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -128,7 +127,7 @@ func TestHalfOpen(t *testing.T) {
 // TestSlowLine: a large frame takes many pings' time, but it moves, so the
 // line is not taken for dead by either side.
 func TestSlowLine(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	w := newWorld(t)
 	// An interval that a busy machine does not sleep through.
@@ -139,7 +138,7 @@ func TestSlowLine(t *testing.T) {
 	w.setAddr(b.id, line.ln.Addr().String())
 	b.Handle(cluster.MethodBodyPush, func(context.Context, cluster.NodeID, []byte) ([]byte, error) { return nil, nil })
 	begin := time.Now()
-	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodBodyPush, make([]byte, 40<<20)))
+	testkit.Must(a.Call(t.Context(), b.id, cluster.MethodBodyPush, make([]byte, 40<<20)))
 	if d := time.Since(begin); d < 4*every {
 		t.Errorf("the line was not slow: %v", d)
 	}
@@ -169,7 +168,7 @@ func TestLeavingDuringAnswer(t *testing.T) {
 	}
 	line.pause.Store(0)
 	b.Handle(cluster.MethodBodyFetch, echo)
-	if got := must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodBodyFetch, []byte("next"))); string(got) != "next" {
+	if got := testkit.Must(a.Call(t.Context(), b.id, cluster.MethodBodyFetch, []byte("next"))); string(got) != "next" {
 		t.Errorf("the next call got %d bytes", len(got))
 	}
 }
@@ -181,11 +180,11 @@ func TestLeavingFreesMemory(t *testing.T) {
 	line := newCable(t, b.addr)
 	w.setAddr(b.id, line.ln.Addr().String())
 	b.Handle(cluster.MethodBodyPush, echo)
-	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodBodyPush, nil))
+	testkit.Must(a.Call(t.Context(), b.id, cluster.MethodBodyPush, nil))
 	// Nobody takes the bytes any more, so the write gets stuck.
 	line.mu.Lock()
 	for _, e := range line.ends {
-		noErr(t, e.(*net.TCPConn).SetReadBuffer(4096))
+		testkit.NoError(t, e.(*net.TCPConn).SetReadBuffer(4096))
 	}
 	line.mu.Unlock()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -199,7 +198,7 @@ func TestLeavingFreesMemory(t *testing.T) {
 		t.Fatalf("unclassified: %v", err)
 	}
 	clear(body) // -race detects a write that still reads it
-	waittest.Until(t, time.Minute, "the lane works again", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the lane works again", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodBodyPush, []byte("x"))
 		return err == nil
 	})
@@ -213,7 +212,7 @@ func TestBadClient(t *testing.T) {
 	block := make(chan struct{})
 	defer close(block)
 	b.Handle(cluster.MethodForward, func(context.Context, cluster.NodeID, []byte) ([]byte, error) { <-block; return nil, nil })
-	dial := func() net.Conn { return must[*secureConn](t)(a.dial(t.Context(), b.id, alpnRPC)) }
+	dial := func() net.Conn { return testkit.Must(a.dial(t.Context(), b.id, alpnRPC)) }
 	frame := func(h header, p []byte) []byte { h.size = uint32(len(p)); return append(h.append(nil), p...) }
 	first := frame(header{kind: kindHello}, hello{version: 1}.payload())
 	req := func(id uint64, size int) []byte {
@@ -233,7 +232,7 @@ func TestBadClient(t *testing.T) {
 				break // cut already
 			}
 		}
-		noErr(t, c.SetReadDeadline(time.Now().Add(5*time.Second)))
+		testkit.NoError(t, c.SetReadDeadline(time.Now().Add(5*time.Second)))
 		_, err := io.Copy(io.Discard, c)
 		var ne net.Error
 		if errors.As(err, &ne) && ne.Timeout() {
@@ -241,8 +240,8 @@ func TestBadClient(t *testing.T) {
 		}
 		a.closeRegistered(c.(*secureConn))
 	}
-	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
-	waittest.Until(t, time.Minute, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol between nodes violated") })
+	testkit.Must(a.Call(t.Context(), b.id, cluster.MethodPing))
+	testkit.WaitUntil(t, time.Minute, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol between nodes violated") })
 }
 
 // TestTooManyHandshakes: silent connections cannot exhaust memory.
@@ -251,15 +250,15 @@ func TestTooManyHandshakes(t *testing.T) {
 	a := w.start(w.config(1))
 	var conns []net.Conn
 	for range readLimits().Strangers + 10 {
-		c := must[net.Conn](t)(net.Dial("tcp", a.addr))
+		c := testkit.Must(net.Dial("tcp", a.addr))
 		conns = append(conns, c)
 	}
-	waittest.Until(t, time.Minute, "the rest is refused", func() bool { return a.gate.Stats().Hits[admission.LimitStrangers] >= 10 })
+	testkit.WaitUntil(t, time.Minute, "the rest is refused", func() bool { return a.gate.Stats().Hits[admission.LimitStrangers] >= 10 })
 	for _, c := range conns {
 		c.Close()
 	}
 	b := w.start(w.config(2))
-	waittest.Until(t, time.Minute, "members get in again", func() bool {
+	testkit.WaitUntil(t, time.Minute, "members get in again", func() bool {
 		_, err := b.Call(t.Context(), a.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -270,14 +269,14 @@ func TestRenewal(t *testing.T) {
 	w := newWorld(t)
 	b := w.start(w.config(2))
 	cfg := w.config(1)
-	first := must[*tls.Certificate](t)(cfg.Certificate())
+	first := testkit.Must(cfg.Certificate())
 	var asked atomic.Int64
 	cfg.Certificate = func() (*tls.Certificate, error) { asked.Add(1); return first, nil }
 	a := w.start(cfg)
-	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
+	testkit.Must(a.Call(t.Context(), b.id, cluster.MethodPing))
 	before := asked.Load()
 	a.Disconnect(b.id)
-	waittest.Until(t, time.Minute, "a new connection", func() bool {
+	testkit.WaitUntil(t, time.Minute, "a new connection", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -304,21 +303,21 @@ func TestBacklog(t *testing.T) {
 		<-together
 		return make([]byte, size), nil
 	})
-	c := must[*secureConn](t)(a.dial(t.Context(), b.id, alpnRPC))
+	c := testkit.Must(a.dial(t.Context(), b.id, alpnRPC))
 	h := hello{version: 1, lane: laneFetch}.payload()
-	must[int](t)(c.Write(append((&header{kind: kindHello, size: uint32(len(h))}).append(nil), h...)))
+	testkit.Must(c.Write(append((&header{kind: kindHello, size: uint32(len(h))}).append(nil), h...)))
 	calls := laneLimits[laneFetch].calls
 	for id := range calls {
 		if id == first { // one handler may be stuck in its own write
-			waittest.Until(t, time.Minute, "the first answers are queued", func() bool { return served.Load() == first && b.Stats().Serving <= 1 })
+			testkit.WaitUntil(t, time.Minute, "the first answers are queued", func() bool { return served.Load() == first && b.Stats().Serving <= 1 })
 		}
-		must[int](t)(c.Write((&header{kind: kindRequest, method: cluster.MethodBodyFetch, id: uint64(id + 1)}).append(nil)))
+		testkit.Must(c.Write((&header{kind: kindRequest, method: cluster.MethodBodyFetch, id: uint64(id + 1)}).append(nil)))
 	}
-	waittest.Until(t, time.Minute, "the other requests are read", func() bool { return b.Stats().Serving >= int64(calls-first) || served.Load() > first })
+	testkit.WaitUntil(t, time.Minute, "the other requests are read", func() bool { return b.Stats().Serving >= int64(calls-first) || served.Load() > first })
 	if n := served.Load(); n > first {
 		t.Errorf("%d answers of %d MiB were gathered for a client that takes none", n, size>>20)
 	}
-	must[int64](t)(io.CopyN(io.Discard, c, int64(calls)*size))
-	waittest.Until(t, time.Minute, "all are served in the end", func() bool { return served.Load() == int64(calls) })
+	testkit.Must(io.CopyN(io.Discard, c, int64(calls)*size))
+	testkit.WaitUntil(t, time.Minute, "all are served in the end", func() bool { return served.Load() == int64(calls) })
 	a.closeRegistered(c)
 }

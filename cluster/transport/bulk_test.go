@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestSmallCallPassesBulk(t *testing.T) {
@@ -13,11 +14,11 @@ func TestSmallCallPassesBulk(t *testing.T) {
 		w := newWorld(t)
 		a, b := w.pairPinging(time.Minute)
 		b.Handle(m, echo)
-		must[[]byte](t)(a.Call(cluster.WithBulk(t.Context()), b.id, m, nil))
-		bulk := must[*clientConn](t)(a.laneConn(cluster.WithBulk(t.Context()), a.peer(b.id), laneOf(m)))
-		noErr(t, bulk.credits.Acquire(t.Context(), int64(bulk.limit.bytes)))
+		testkit.Must(a.Call(cluster.WithBulk(t.Context()), b.id, m, nil))
+		bulk := testkit.Must(a.laneConn(cluster.WithBulk(t.Context()), a.peer(b.id), laneOf(m)))
+		testkit.NoError(t, bulk.credits.Acquire(t.Context(), int64(bulk.limit.bytes)))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		must[[]byte](t)(a.Call(ctx, b.id, m, []byte("small")))
+		testkit.Must(a.Call(ctx, b.id, m, []byte("small")))
 		cancel()
 	}
 }
@@ -28,7 +29,7 @@ func TestLargeResponseReportsProgress(t *testing.T) {
 	ctx, cancel := cluster.WithStallTimeout(t.Context(), time.Minute)
 	defer cancel()
 	before, _ := cluster.FindDeadline(ctx)
-	must[[]byte](t)(a.Call(ctx, b.id, cluster.MethodBodyFetch, make([]byte, 1<<20)))
+	testkit.Must(a.Call(ctx, b.id, cluster.MethodBodyFetch, make([]byte, 1<<20)))
 	if after, _ := cluster.FindDeadline(ctx); !after.After(before) {
 		t.Error("the deadline has not moved")
 	}

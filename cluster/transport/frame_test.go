@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var goldenFrames = []struct {
@@ -46,7 +46,7 @@ func TestGoldenFrames(t *testing.T) {
 		fmt.Fprintf(&out, "code %d: %s\n", c.code, c.err)
 	}
 	path := filepath.Join("testdata", "frames-v1.txt")
-	goldentest.Check(t, path, out.String())
+	testkit.CheckGolden(t, path, out.String())
 }
 
 func TestBadHeaders(t *testing.T) {

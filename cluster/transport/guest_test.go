@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -22,9 +22,9 @@ import (
 func stranger(t *testing.T) (*tls.Certificate, []byte) {
 	t.Helper()
 	_, key, err := ed25519.GenerateKey(rand.Reader)
-	noErr(t, err)
+	testkit.NoError(t, err)
 	tmpl := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
-	cert := certtest.Sign(tmpl, nil, key)
+	cert := testkit.SignCertificate(tmpl, nil, key)
 	return &cert, cert.Leaf.RawSubjectPublicKeyInfo
 }
 
@@ -56,7 +56,7 @@ func TestGuest(t *testing.T) {
 	}}
 	a := w.start(cfg)
 	pin := pki.Fingerprint(w.ca.Cert().Raw)
-	c := must[*GuestConn](t)(DialGuest(t.Context(), a.addr, proto, pin, cert))
+	c := testkit.Must(DialGuest(t.Context(), a.addr, proto, pin, cert))
 	if c.Node != a.id || c.Cluster != "test.1" {
 		t.Errorf("node %s of %s", c.Node, c.Cluster)
 	}
@@ -67,7 +67,7 @@ func TestGuest(t *testing.T) {
 	if c.Moved() < 500 {
 		t.Errorf("%d bytes moved with the handshake", c.Moved())
 	}
-	noErr(t, c.Close())
+	testkit.NoError(t, c.Close())
 	if _, err := DialGuest(t.Context(), a.addr, proto, [32]byte{1}, cert); !errors.Is(err, pki.ErrFingerprint) {
 		t.Errorf("another cluster's node: %v", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestLocator(t *testing.T) {
@@ -65,14 +66,14 @@ func TestLocator(t *testing.T) {
 				t.Fatalf("before the search: %v", err)
 			}
 			members := []Member{{ID: b.id, Name: "b", Host: "b.example"}}
-			noErr(t, l.LocateMembers(t.Context(), members))
-			must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
+			testkit.NoError(t, l.LocateMembers(t.Context(), members))
+			testkit.Must(a.Call(t.Context(), b.id, cluster.MethodPing))
 			if len(saved) != 1 || saved[0].Address != right+":7190" || len(l.ListWarnings()) > 0 {
 				t.Errorf("after one search: saved %v, warnings %v", saved, l.ListWarnings())
 			}
 
 			a.contacts.markLost(b.id)
-			noErr(t, l.LocateMembers(t.Context(), members))
+			testkit.NoError(t, l.LocateMembers(t.Context(), members))
 			got := l.ListWarnings()
 			if (len(got) == 0) != (c.warning == "") || len(got) > 0 && !strings.Contains(got[0].Text, c.warning) {
 				t.Errorf("warnings: %v", got)
@@ -88,7 +89,7 @@ func TestContactEndsWithAdvertisedAddress(t *testing.T) {
 	cfg := w.config(3)
 	cfg.Contacts = []cluster.Contact{{Node: b.id, Advertised: "former.example:7190", Address: other.addr}}
 	a := w.start(cfg)
-	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
+	testkit.Must(a.Call(t.Context(), b.id, cluster.MethodPing))
 	if addr, isKnown := a.contacts.findAddress(b.id, b.addr); addr != b.addr || !isKnown {
 		t.Errorf("last good address: %s, %t", addr, isKnown)
 	}

@@ -8,13 +8,14 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // The first call after an address becomes known must reach the peer.
 func TestUnknownAddressCausesNoBackoff(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.start(w.config(1)), w.start(w.config(2))
-	addr := must[string](t)(w.Addr(b.id))
+	addr := testkit.Must(w.Addr(b.id))
 	w.mu.Lock()
 	delete(w.addrs, b.id)
 	w.mu.Unlock()
@@ -23,7 +24,7 @@ func TestUnknownAddressCausesNoBackoff(t *testing.T) {
 	}
 	w.setAddr(b.id, addr)
 	_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
-	noErr(t, err)
+	testkit.NoError(t, err)
 }
 
 func TestFailedLaneIsReported(t *testing.T) {
@@ -38,7 +39,7 @@ func TestFailedLaneIsReported(t *testing.T) {
 	}
 	a, b := w.start(config), w.start(w.config(2))
 	_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
-	noErr(t, errors.Join(err, a.CheckLanes(b.id)))
+	testkit.NoError(t, errors.Join(err, a.CheckLanes(b.id)))
 
 	isBlocked.Store(true)
 	if _, err := a.Call(t.Context(), b.id, cluster.MethodBodyPush); !errors.Is(err, ErrNotSent) {
@@ -50,5 +51,5 @@ func TestFailedLaneIsReported(t *testing.T) {
 
 	// A connection from that node shows that it is back.
 	_, err = b.Call(t.Context(), a.id, cluster.MethodPing)
-	noErr(t, errors.Join(err, a.CheckLanes(b.id)))
+	testkit.NoError(t, errors.Join(err, a.CheckLanes(b.id)))
 }

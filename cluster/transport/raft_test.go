@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestRaftLayer: connections reach their group, and only groups that are here.
@@ -27,40 +27,40 @@ func TestRaftLayer(t *testing.T) {
 	}
 	for g, l := range lb {
 		for _, suffix := range []string{"", ".1", ".2.x"} {
-			c := must[net.Conn](t)(la[g].Dial(raft.ServerAddress(b.id.String()+suffix), time.Second))
-			must[int](t)(fmt.Fprintf(c, "for group %s", g))
-			in := must[net.Conn](t)(l.Accept())
+			c := testkit.Must(la[g].Dial(raft.ServerAddress(b.id.String()+suffix), time.Second))
+			testkit.Must(fmt.Fprintf(c, "for group %s", g))
+			in := testkit.Must(l.Accept())
 			got := make([]byte, len("for group 1"))
-			must[int](t)(io.ReadFull(in, got))
+			testkit.Must(io.ReadFull(in, got))
 			if string(got) != "for group "+g.String() {
 				t.Fatalf("group %s got %q", g, got)
 			}
 			if p := in.(interface{ Peer() cluster.NodeID }).Peer(); p != a.id {
 				t.Fatalf("peer %s", p)
 			}
-			must[int](t)(in.Write(make([]byte, 100_000)))
-			must[int](t)(io.ReadFull(c, make([]byte, 100_000)))
-			noErr(t, c.Close())
+			testkit.Must(in.Write(make([]byte, 100_000)))
+			testkit.Must(io.ReadFull(c, make([]byte, 100_000)))
+			testkit.NoError(t, c.Close())
 			if n, err := in.Read(make([]byte, 1)); err == nil {
 				t.Fatalf("read %d bytes from a closed connection", n)
 			}
-			noErr(t, in.Close())
+			testkit.NoError(t, in.Close())
 		}
 	}
-	c := must[net.Conn](t)(la[3].Dial(raft.ServerAddress(b.id.String()), time.Second))
-	must[int](t)(c.Write([]byte("nobody here")))
+	c := testkit.Must(la[3].Dial(raft.ServerAddress(b.id.String()), time.Second))
+	testkit.Must(c.Write([]byte("nobody here")))
 	if _, err := c.Read(make([]byte, 1)); err == nil {
 		t.Fatal("a group that is not there answered")
 	}
-	noErr(t, c.Close())
+	testkit.NoError(t, c.Close())
 	if _, err := la[1].Dial("not a node", time.Second); err == nil {
 		t.Fatal("dialed nonsense")
 	}
-	waittest.Until(t, time.Minute, "no connection is left", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
+	testkit.WaitUntil(t, time.Minute, "no connection is left", func() bool { return a.Stats().Open == 0 && b.Stats().Open == 0 })
 
 	accepted := make(chan error, 1)
 	go func() { _, err := lb[1].Accept(); accepted <- err }()
-	noErr(t, lb[1].Close())
+	testkit.NoError(t, lb[1].Close())
 	if err := <-accepted; !errors.Is(err, net.ErrClosed) {
 		t.Fatalf("Accept after Close: %v", err)
 	}
@@ -68,14 +68,14 @@ func TestRaftLayer(t *testing.T) {
 		t.Fatalf("Dial after Close: %v", err)
 	}
 	again := b.RaftLayer(1)
-	c = must[net.Conn](t)(la[1].Dial(raft.ServerAddress(b.id.String()), time.Second))
-	must[int](t)(c.Write([]byte("x")))
-	in := must[net.Conn](t)(again.Accept())
+	c = testkit.Must(la[1].Dial(raft.ServerAddress(b.id.String()), time.Second))
+	testkit.Must(c.Write([]byte("x")))
+	in := testkit.Must(again.Accept())
 	b.Disconnect(a.id)
 	if _, err := io.ReadAll(in); err == nil {
 		t.Fatal("eviction left a raft connection open")
 	}
-	noErr(t, c.Close())
+	testkit.NoError(t, c.Close())
 }
 
 // TestRaftBacklog: connections of a group that never accepts do not pile up.
@@ -85,15 +85,15 @@ func TestRaftBacklog(t *testing.T) {
 	l := b.RaftLayer(1)
 	var conns []net.Conn
 	for range raftBacklog + 5 {
-		c := must[net.Conn](t)(a.RaftLayer(1).Dial(raft.ServerAddress(b.id.String()), time.Second))
-		must[int](t)(c.Write([]byte("x")))
+		c := testkit.Must(a.RaftLayer(1).Dial(raft.ServerAddress(b.id.String()), time.Second))
+		testkit.Must(c.Write([]byte("x")))
 		conns = append(conns, c)
 	}
-	waittest.Until(t, time.Minute, "the rest is refused", func() bool { return b.Stats().Open == raftBacklog })
-	noErr(t, l.Close())
-	waittest.Until(t, time.Minute, "the backlog is closed", func() bool { return b.Stats().Open == 0 })
+	testkit.WaitUntil(t, time.Minute, "the rest is refused", func() bool { return b.Stats().Open == raftBacklog })
+	testkit.NoError(t, l.Close())
+	testkit.WaitUntil(t, time.Minute, "the backlog is closed", func() bool { return b.Stats().Open == 0 })
 	for _, c := range conns {
-		noErr(t, c.Close())
+		testkit.NoError(t, c.Close())
 	}
 }
 
@@ -116,19 +116,19 @@ func TestRealRaft(t *testing.T) {
 			trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 				Stream: n.RaftLayer(g), MaxPool: 3, Timeout: time.Second, MaxRPCsInFlight: 1, Logger: hclog.NewNullLogger()})
 			store := raft.NewInmemStore()
-			r := must[*raft.Raft](t)(raft.NewRaft(conf, &raft.MockFSM{}, store, store, raft.NewInmemSnapshotStore(), trans))
+			r := testkit.Must(raft.NewRaft(conf, &raft.MockFSM{}, store, store, raft.NewInmemSnapshotStore(), trans))
 			if i == 0 {
-				noErr(t, r.BootstrapCluster(raft.Configuration{Servers: servers}).Error())
+				testkit.NoError(t, r.BootstrapCluster(raft.Configuration{Servers: servers}).Error())
 			}
 			rafts = append(rafts, r)
 			t.Cleanup(func() {
-				noErr(t, r.Shutdown().Error())
-				noErr(t, trans.Close())
+				testkit.NoError(t, r.Shutdown().Error())
+				testkit.NoError(t, trans.Close())
 			})
 		}
 		leader := func() *raft.Raft {
 			var l *raft.Raft
-			waittest.Until(t, time.Minute, "a leader", func() bool {
+			testkit.WaitUntil(t, time.Minute, "a leader", func() bool {
 				for _, r := range rafts {
 					if r.State() == raft.Leader {
 						l = r
@@ -147,7 +147,7 @@ func TestRealRaft(t *testing.T) {
 			}
 		}
 		last := leader().LastIndex()
-		waittest.Until(t, time.Minute, "all have applied it", func() bool {
+		testkit.WaitUntil(t, time.Minute, "all have applied it", func() bool {
 			for _, r := range rafts {
 				if r.AppliedIndex() < last {
 					return false

@@ -13,7 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/admission"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // connFrom is an idle connection that outlasts the handshake timeout, like one
@@ -54,7 +54,7 @@ func TestHalfOpenConnections(t *testing.T) {
 	if err := a.Serve(&flood{left: 2 * limit, end: t.Context().Done()}); err == nil || a.gate.Stats().Strangers > limit {
 		t.Fatalf("%+v: %v", a.gate.Stats(), err)
 	}
-	waittest.Until(t, time.Minute, "a member connects during the flood", func() bool {
+	testkit.WaitUntil(t, time.Minute, "a member connects during the flood", func() bool {
 		_, err := b.Call(t.Context(), a.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -78,10 +78,10 @@ func TestSilentJoins(t *testing.T) {
 	a := w.start(cfg)
 	const joins = 20
 	for range joins {
-		c := must[*tls.Conn](t)(tls.Dial("tcp", a.addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpnJoin}}))
+		c := testkit.Must(tls.Dial("tcp", a.addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpnJoin}}))
 		defer c.Close()
 	}
-	waittest.Until(t, time.Minute, "all are served, as strangers", func() bool { return served.Load() == joins && a.gate.Stats().Strangers == joins })
+	testkit.WaitUntil(t, time.Minute, "all are served, as strangers", func() bool { return served.Load() == joins && a.gate.Stats().Strangers == joins })
 }
 
 func TestWarningsAreLimited(t *testing.T) {

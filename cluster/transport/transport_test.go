@@ -16,26 +16,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 )
-
-func must[T any](t testing.TB) func(T, error) T {
-	return func(v T, err error) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
-func noErr(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // syncBuffer is a log that can be read while it is written.
 type syncBuffer struct {
@@ -65,7 +48,7 @@ type world struct {
 }
 
 func newWorld(t testing.TB) *world {
-	return &world{t: t, ca: must[*pki.CA](t)(pki.NewCA("test.1", time.Now())),
+	return &world{t: t, ca: testkit.Must(pki.NewCA("test.1", time.Now())),
 		addrs: map[cluster.NodeID]string{}, members: map[cluster.NodeID]string{}}
 }
 
@@ -116,11 +99,11 @@ func nodeID(i int) (id cluster.NodeID) {
 // identity gives a node a key and a certificate of the CA.
 func identity(t testing.TB, ca *pki.CA, id cluster.NodeID) (*tls.Certificate, []byte) {
 	key, err := pki.NewKey()
-	noErr(t, err)
-	csr := must[[]byte](t)(pki.NewCSR(key))
-	der := must[[]byte](t)(ca.Sign(csr, id.String(), pki.NodeTTL, time.Now()))
+	testkit.NoError(t, err)
+	csr := testkit.Must(pki.NewCSR(key))
+	der := testkit.Must(ca.Sign(csr, id.String(), pki.NodeTTL, time.Now()))
 	return &tls.Certificate{Certificate: [][]byte{der, ca.Cert().Raw}, PrivateKey: key},
-		must[[]byte](t)(pki.ParseCSR(csr))
+		testkit.Must(pki.ParseCSR(csr))
 }
 
 // config makes a member and its configuration.
@@ -142,13 +125,13 @@ func (w *world) config(i int) Config {
 // start runs a node on loopback.
 func (w *world) start(cfg Config) *testNode {
 	w.t.Helper()
-	tr := must[*Transport](w.t)(New(cfg))
-	ln := must[net.Listener](w.t)(Listen(w.t.Context(), "127.0.0.1:0"))
+	tr := testkit.Must(New(cfg))
+	ln := testkit.Must(Listen(w.t.Context(), "127.0.0.1:0"))
 	w.setAddr(cfg.Self, ln.Addr().String())
 	served := make(chan error, 1)
 	go func() { served <- tr.Serve(ln) }()
 	w.t.Cleanup(func() {
-		noErr(w.t, tr.Close())
+		testkit.NoError(w.t, tr.Close())
 		if err := <-served; !errors.Is(err, cluster.ErrStopped) {
 			w.t.Errorf("Serve: %v", err)
 		}
@@ -179,7 +162,7 @@ func TestCallEcho(t *testing.T) {
 	ctx := t.Context()
 	for _, size := range []int{0, 1, headerSize, copyMax, copyMax + 1, 100_000, MaxFrame} {
 		req := bytes.Repeat([]byte{byte(size), 7}, size)[:size]
-		got := must[[]byte](t)(a.Call(ctx, b.id, cluster.MethodForward, req[:size/3], nil, req[size/3:]))
+		got := testkit.Must(a.Call(ctx, b.id, cluster.MethodForward, req[:size/3], nil, req[size/3:]))
 		if !bytes.Equal(got, req) {
 			t.Fatalf("%d bytes came back as %d", size, len(got))
 		}
@@ -189,17 +172,17 @@ func TestCallEcho(t *testing.T) {
 	}
 	big := make([]byte, MaxBulkFrame)
 	big[len(big)-1] = 9
-	if got := must[[]byte](t)(a.Call(ctx, b.id, cluster.MethodBodyPush, big)); !bytes.Equal(got, big) {
+	if got := testkit.Must(a.Call(ctx, b.id, cluster.MethodBodyPush, big)); !bytes.Equal(got, big) {
 		t.Fatal("a body came back changed")
 	}
-	if from := must[[]byte](t)(a.Call(ctx, b.id, cluster.MethodMember)); !bytes.Equal(from, a.id[:]) {
+	if from := testkit.Must(a.Call(ctx, b.id, cluster.MethodMember)); !bytes.Equal(from, a.id[:]) {
 		t.Fatalf("handler saw %x", from)
 	}
 	s := a.Peer(b.id)
 	if !s.Connected || s.LastContact.IsZero() || s.Calls == 0 {
 		t.Fatalf("stats %+v", s)
 	}
-	waittest.Until(t, time.Minute, "a ping is answered", func() bool { return a.Peer(b.id).RTT > 0 })
+	testkit.WaitUntil(t, time.Minute, "a ping is answered", func() bool { return a.Peer(b.id).RTT > 0 })
 	if st := b.Stats(); st.Accepted == 0 || st.Open == 0 {
 		t.Fatalf("stats %+v", st)
 	}
@@ -328,7 +311,7 @@ func TestOrder(t *testing.T) {
 		})
 	}
 	for range 100 {
-		must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodDigest, []byte("x")))
+		testkit.Must(a.Call(t.Context(), b.id, cluster.MethodDigest, []byte("x")))
 	}
 	close(release)
 	wg.Wait()
@@ -357,7 +340,7 @@ func TestBackpressure(t *testing.T) {
 			}
 		})
 	}
-	waittest.Until(t, time.Minute, "all run", func() bool { return serving.Load() == int64(limit) })
+	testkit.WaitUntil(t, time.Minute, "all run", func() bool { return serving.Load() == int64(limit) })
 	cancel()
 	wg.Wait()
 	short, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
@@ -370,7 +353,7 @@ func TestBackpressure(t *testing.T) {
 	}
 	close(release)
 	for range 3 * limit {
-		must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodBodyFetch))
+		testkit.Must(a.Call(t.Context(), b.id, cluster.MethodBodyFetch))
 	}
 	if s := w.log.String(); strings.Contains(s, "protocol violated") {
 		t.Fatal(s)
@@ -387,9 +370,9 @@ func TestDown(t *testing.T) {
 	if _, err := a.Call(ctx, cfgB.Self, cluster.MethodPing); !errors.Is(err, ErrNotSent) || !errors.Is(err, errNoAddr) {
 		t.Fatalf("no address: %v", err)
 	}
-	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
+	ln := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))
 	w.setAddr(cfgB.Self, ln.Addr().String())
-	noErr(t, ln.Close())
+	testkit.NoError(t, ln.Close())
 	begin := time.Now()
 	for range 500 {
 		if _, err := a.Call(ctx, cfgB.Self, cluster.MethodPing); !errors.Is(err, ErrNotSent) {
@@ -400,7 +383,7 @@ func TestDown(t *testing.T) {
 		t.Errorf("500 calls to a dead node took %v", d)
 	}
 	b := w.start(cfgB)
-	waittest.Until(t, time.Minute, "the node is reached", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the node is reached", func() bool {
 		_, err := a.Call(ctx, b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -425,15 +408,15 @@ func TestConnectionLost(t *testing.T) {
 			errs <- err
 		}()
 	}
-	waittest.Until(t, time.Minute, "ten run", func() bool { return running.Load() == 10 })
+	testkit.WaitUntil(t, time.Minute, "ten run", func() bool { return running.Load() == 10 })
 	b.Disconnect(a.id)
 	for range 10 {
 		if err := <-errs; !errors.Is(err, ErrUnknown) || errors.Is(err, ErrNotSent) {
 			t.Errorf("lost: %v", err)
 		}
 	}
-	waittest.Until(t, time.Minute, "handlers end", func() bool { return running.Load() == 0 })
-	waittest.Until(t, time.Minute, "a new connection", func() bool {
+	testkit.WaitUntil(t, time.Minute, "handlers end", func() bool { return running.Load() == 0 })
+	testkit.WaitUntil(t, time.Minute, "a new connection", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return err == nil
 	})
@@ -457,7 +440,7 @@ func TestShutdownDrains(t *testing.T) {
 	<-begun
 	ended := make(chan error, 1)
 	go func() { ended <- b.Shutdown(t.Context()) }()
-	waittest.Until(t, time.Minute, "new calls are refused", func() bool {
+	testkit.WaitUntil(t, time.Minute, "new calls are refused", func() bool {
 		_, err := a.Call(t.Context(), b.id, cluster.MethodPing)
 		return errors.Is(err, cluster.ErrStopped)
 	})
@@ -465,7 +448,7 @@ func TestShutdownDrains(t *testing.T) {
 	if s := <-got; s != "finished<nil>" {
 		t.Fatalf("the running call ended with %s", s)
 	}
-	noErr(t, <-ended)
+	testkit.NoError(t, <-ended)
 	if _, err := b.Call(t.Context(), a.id, cluster.MethodPing); !errors.Is(err, ErrNotSent) || !errors.Is(err, cluster.ErrStopped) {
 		t.Fatalf("call after the end: %v", err)
 	}
@@ -488,8 +471,8 @@ func TestCloseEndsCalls(t *testing.T) {
 			errs <- err
 		}()
 	}
-	waittest.Until(t, time.Minute, "all run", func() bool { return n.Load() == 20 })
-	noErr(t, a.Close())
+	testkit.WaitUntil(t, time.Minute, "all run", func() bool { return n.Load() == 20 })
+	testkit.NoError(t, a.Close())
 	for range 20 {
 		if err := <-errs; !errors.Is(err, ErrUnknown) {
 			t.Errorf("after Close: %v", err)

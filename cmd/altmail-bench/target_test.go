@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -31,12 +32,8 @@ func TestReadAccounts(t *testing.T) {
 		{"a@x b c d\n", 0o600, "", exit.Data},
 		{"", 0o600, "", exit.Data},
 	} {
-		if err := os.RemoveAll(path); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(c.file), c.mode); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.RemoveAll(path))
+		testkit.NoError(t, os.WriteFile(path, []byte(c.file), c.mode))
 		got, err := readAccounts(path)
 		if exit.Code(err) != c.code || err == nil && fmt.Sprint(got) != c.want {
 			t.Errorf("%q: %v, %v (exit code %d)", c.file, got, err, exit.Code(err))
@@ -53,9 +50,7 @@ func TestReadAccounts(t *testing.T) {
 // TestBenchUsage: what can't be measured is said before anything is started.
 func TestBenchUsage(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "accounts")
-	if err := os.WriteFile(path, []byte("a@x one\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(path, []byte("a@x one\n"), 0o600))
 	for _, c := range []struct {
 		args string
 		code int

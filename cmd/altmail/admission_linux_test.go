@@ -22,8 +22,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/customer"
 	"altmail.se/altmail/cluster/host/ports"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
@@ -41,13 +40,13 @@ func startGuardedNode(t *testing.T) *guardedNode {
 	o := newOutside(t)
 	d := o.demo("a")
 	n, err := d.Configure("node1")
-	o.must(err)
+	testkit.NoError(t, err)
 	cfg, err := config.Load(n.Config)
-	o.must(err)
+	testkit.NoError(t, err)
 	cfg.Web.Plain, err = ports.Free(1)
-	o.must(err)
-	o.must(os.WriteFile(n.Config, cfg.Encode(), 0o600))
-	o.must(d.Start(1))
+	testkit.NoError(t, err)
+	testkit.NoError(t, os.WriteFile(n.Config, cfg.Encode(), 0o600))
+	testkit.NoError(t, d.Start(1))
 	g := &guardedNode{outside: o, Node: d.Info.Nodes[0], account: d.Info.Account}
 	for _, l := range cfg.Listeners() {
 		if l.Key != "lmtp.listen" && l.Key != "admin.http" {
@@ -73,7 +72,7 @@ func (g *guardedNode) holdConnections(addr string, n int, format string, sources
 	g.t.Cleanup(release)
 	for i := range n {
 		c, err := dialFrom(fmt.Sprintf(format, i%sources+1), addr)
-		g.must(err)
+		testkit.NoError(g.t, err)
 		all = append(all, c)
 	}
 	return release
@@ -82,13 +81,13 @@ func (g *guardedNode) holdConnections(addr string, n int, format string, sources
 // sumMetric returns the sum of the samples whose name and labels match a pattern.
 func (g *guardedNode) sumMetric(pattern string) (sum int) {
 	answer, err := http.Get("http://" + g.Admin + "/metrics")
-	g.must(err)
+	testkit.NoError(g.t, err)
 	defer answer.Body.Close()
 	text, err := io.ReadAll(answer.Body)
-	g.must(err)
+	testkit.NoError(g.t, err)
 	for _, m := range regexp.MustCompile(`(?m)^`+pattern+` (\d+)$`).FindAllSubmatch(text, -1) {
 		n, err := strconv.Atoi(string(m[1]))
-		g.must(err)
+		testkit.NoError(g.t, err)
 		sum += n
 	}
 	return sum
@@ -100,7 +99,7 @@ func (g *guardedNode) countHits(limit string) int {
 
 func (g *guardedNode) awaitCondition(what string, isMet func() bool) {
 	g.t.Helper()
-	if !waittest.Poll(patience, 20*time.Millisecond, isMet) {
+	if !testkit.Poll(patience, 20*time.Millisecond, isMet) {
 		g.t.Fatal("timeout: " + what)
 	}
 }
@@ -146,12 +145,12 @@ func (g *guardedNode) useMail(source string, meanwhile func()) error {
 // serveCustomer logs in, sends, and downloads an archive.
 func (g *guardedNode) serveCustomer(source string) {
 	g.t.Helper()
-	g.must(g.useMail(source, func() {}))
+	testkit.NoError(g.t, g.useMail(source, func() {}))
 	b := &customer.Browser{Source: source}
 	_, err := b.Open(g.t.Context(), g.Web, "login", "address", g.account.Address, "password", g.account.Password)
-	g.must(err)
+	testkit.NoError(g.t, err)
 	archive, err := b.Open(g.t.Context(), g.Web, "data/download", "password", g.account.Password)
-	g.must(err)
+	testkit.NoError(g.t, err)
 	if !strings.HasPrefix(archive, "PK") {
 		g.t.Fatalf("the archive begins with %.20q", archive)
 	}
@@ -159,7 +158,7 @@ func (g *guardedNode) serveCustomer(source string) {
 
 // A listener that is added to the configuration is flooded here too.
 func TestEveryListenerHasAdmission(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	g := startGuardedNode(t)
 	for i, l := range g.public {
@@ -174,7 +173,7 @@ func TestEveryListenerHasAdmission(t *testing.T) {
 }
 
 func TestCustomersAmongStrangers(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	g := startGuardedNode(t)
 	for _, l := range g.public {
@@ -202,13 +201,13 @@ func TestCustomersAmongStrangers(t *testing.T) {
 }
 
 func TestFewDescriptors(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	g := startGuardedNode(t)
 	var limit unix.Rlimit
-	g.must(unix.Prlimit(g.PID, unix.RLIMIT_NOFILE, nil, &limit))
+	testkit.NoError(t, unix.Prlimit(g.PID, unix.RLIMIT_NOFILE, nil, &limit))
 	setLimit := func(n uint64) {
-		g.must(unix.Prlimit(g.PID, unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: n, Max: limit.Max}, nil))
+		testkit.NoError(t, unix.Prlimit(g.PID, unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: n, Max: limit.Max}, nil))
 	}
 	// Strangers get only a part of the descriptors.
 	setLimit(600)
@@ -227,7 +226,7 @@ func TestFewDescriptors(t *testing.T) {
 	}
 	g.awaitCondition("both gates log it", func() bool {
 		log, err := os.ReadFile(filepath.Join(filepath.Dir(g.Config), "log"))
-		g.must(err)
+		testkit.NoError(t, err)
 		return strings.Count(string(log), "limit=descriptors") == 2
 	})
 	setLimit(limit.Cur)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 
@@ -45,7 +46,7 @@ func TestAlertsOfLostMajority(t *testing.T) {
 	}
 	o, messages := newOutside(t), make(chan string, 100)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	o.must(err)
+	testkit.NoError(t, err)
 	relay := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return collecting{messages: messages}, nil }))
 	go relay.Serve(l)
 	defer relay.Close()
@@ -67,12 +68,12 @@ func TestAlertsOfLostMajority(t *testing.T) {
 		}
 	}
 	for _, n := range d.Info.Nodes[:2] {
-		o.must(syscall.Kill(n.PID, syscall.SIGKILL))
+		testkit.NoError(t, syscall.Kill(n.PID, syscall.SIGKILL))
 		<-d.Done(n)
 	}
 	expect("Problem: the cluster has lost its majority")
 	for _, n := range d.Info.Nodes[:2] {
-		o.must(d.Serve(n))
+		testkit.NoError(t, d.Serve(n))
 	}
 	expect("Resolved: the cluster has lost its majority")
 }

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -38,9 +38,7 @@ type cable struct {
 
 func newCable(t *testing.T, to string) *cable {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := &cable{t: t, to: to, l: l, ends: map[net.Conn]bool{}}
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -144,14 +142,14 @@ func (c *cable) cut() {
 // it pulls from, and by a cut of the network. The repository is valid each time,
 // and the next pull goes on.
 func TestPullCut(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	node := d.Info.Nodes[0]
 	cfg, err := loadConfig(node.Config)
-	o.must(err)
+	testkit.NoError(t, err)
 	cred := o.grant(d, "outside")
 	wire := newCable(t, cfg.Cluster.Listen)
 	args := []string{"backup", "pull", "--quiet", "--credential", cred, "--repo", o.repo, "--from", wire.l.Addr().String()}
@@ -177,7 +175,7 @@ func TestPullCut(t *testing.T) {
 				wire.cut()
 			}
 		})
-		o.must(cmd.Start())
+		testkit.NoError(t, cmd.Start())
 		close(ready)
 		err := cmd.Wait()
 		var ee *exec.ExitError
@@ -196,8 +194,8 @@ func TestPullCut(t *testing.T) {
 			ended[way]++
 		}
 		if _, up := datadir.LockOwner(node.DataDir); !up {
-			o.must(d.Serve(node))
-			o.must(d.WaitHealthy(1, patience))
+			testkit.NoError(t, d.Serve(node))
+			testkit.NoError(t, d.WaitHealthy(1, patience))
 		}
 		if _, err := os.Stat(filepath.Join(o.repo, "repo")); errors.Is(err, fs.ErrNotExist) {
 			continue // not begun

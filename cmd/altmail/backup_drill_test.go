@@ -24,7 +24,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/emersion/go-imap/v2"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -39,7 +39,7 @@ type drilling struct {
 }
 
 func TestBackupDrill(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := &drilling{
 		offloading: &offloading{outside: newOutside(t), store: offloadtest.NewStore(t)},
@@ -71,11 +71,11 @@ func TestBackupDrill(t *testing.T) {
 func (o *drilling) fillCluster() {
 	o.keys, o.cluster = filepath.Join(o.dir, "keys"), o.demo("a")
 	keys, err := json.Marshal(offloadtest.Keys)
-	o.must(err)
-	o.must(os.WriteFile(o.keys, keys, 0o600))
-	o.must(os.WriteFile(filepath.Join(o.dir, "password"), []byte("correct horse battery staple\n"), 0o600))
+	testkit.NoError(o.t, err)
+	testkit.NoError(o.t, os.WriteFile(o.keys, keys, 0o600))
+	testkit.NoError(o.t, os.WriteFile(filepath.Join(o.dir, "password"), []byte("correct horse battery staple\n"), 0o600))
 	o.cluster.Smarthost = o.listenForContacts("127.0.0.1:0")
-	o.must(o.cluster.Start(1))
+	testkit.NoError(o.t, o.cluster.Start(1))
 	o.node, o.account = o.cluster.Info.Nodes[0], o.cluster.Info.Account
 	n, address := o.node, o.account.Address
 
@@ -107,17 +107,17 @@ func (o *drilling) fillCluster() {
 func (o *drilling) expungeMessage(uid imap.UID) {
 	c := o.imap(o.node, o.account)
 	_, err := c.Select("INBOX", nil).Wait()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	deleted := &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}
-	o.must(c.Store(imap.UIDSetNum(uid), deleted, nil).Close())
-	o.must(c.Expunge().Close())
-	o.must(c.Close())
+	testkit.NoError(o.t, c.Store(imap.UIDSetNum(uid), deleted, nil).Close())
+	testkit.NoError(o.t, c.Expunge().Close())
+	testkit.NoError(o.t, c.Close())
 }
 
 // listenForContacts counts and closes the connections to an address, which it returns with its port.
 func (o *drilling) listenForContacts(address string) string {
 	l, err := net.Listen("tcp", address)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	o.t.Cleanup(func() { l.Close() })
 	go func() {
 		for {
@@ -135,7 +135,7 @@ func (o *drilling) listenForContacts(address string) string {
 // replaceClusterWithTraps destroys the cluster, and counts contacts from then on.
 func (o *drilling) replaceClusterWithTraps() {
 	cfg, err := loadConfig(o.node.Config)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	o.destroy(o.cluster)
 	o.listenForContacts(cfg.Cluster.Listen)
 	o.store.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
@@ -148,7 +148,7 @@ func (o *drilling) replaceClusterWithTraps() {
 // readTree returns the files below a directory by path.
 func (o *drilling) readTree(dir string) map[string][]byte {
 	files := map[string][]byte{}
-	o.must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+	testkit.NoError(o.t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
@@ -168,7 +168,7 @@ func (o *drilling) expectDrill(code int, flags string, texts ...string) {
 func (o *drilling) expectNothingLeft() {
 	o.t.Helper()
 	left, err := os.ReadDir(o.temp)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	if len(left) > 0 {
 		o.t.Fatalf("the drill left %v", left)
 	}
@@ -188,8 +188,8 @@ func (o *drilling) checkIntactBackup() {
 
 func (o *drilling) checkRefusals() {
 	other, err := age.GenerateX25519Identity()
-	o.must(err)
-	o.must(os.WriteFile(filepath.Join(o.dir, "other"), []byte(other.String()), 0o600))
+	testkit.NoError(o.t, err)
+	testkit.NoError(o.t, os.WriteFile(filepath.Join(o.dir, "other"), []byte(other.String()), 0o600))
 	o.expectDrill(exit.NotAllowed, "--repo REPO --identity DIR/other", "this identity cannot decrypt")
 	o.expectDrill(exit.Data, "--repo REPO --identity KEYS", "not an age identity")
 	o.expectDrill(exit.NotAllowed, "--repo REPO --identity IDENTITY --ca "+strings.Repeat("ab", 32), "expected CA")
@@ -199,20 +199,20 @@ func (o *drilling) checkRefusals() {
 
 func (o *drilling) openRepo() *repo.Repo {
 	r, err := repo.Open(o.t.Context(), repo.NewDir(vfs.Default, o.repo))
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return r
 }
 
 func (o *drilling) openSnapshot() *repo.Snapshot {
 	s, err := o.openRepo().Find(o.t.Context(), "latest")
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return s
 }
 
 // locateObject returns the pack of an object, and the offset of a byte of the object in it.
 func (o *drilling) locateObject(kind repo.Kind, id repo.ID) (path string, offset int) {
 	data, err := o.openRepo().Get(o.t.Context(), kind, id)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	for path, pack := range o.readTree(filepath.Join(o.repo, "packs")) {
 		if at := bytes.Index(pack, data); at >= 0 {
 			return path, at + len(data)/2
@@ -227,15 +227,15 @@ func (o *drilling) locateObject(kind repo.Kind, id repo.ID) (path string, offset
 func (o *drilling) expectDamage(path string, offset, code int, texts ...string) {
 	o.t.Helper()
 	intact, err := os.ReadFile(path)
-	o.must(err)
-	o.must(os.Remove(path))
+	testkit.NoError(o.t, err)
+	testkit.NoError(o.t, os.Remove(path))
 	if offset >= 0 {
 		damaged := bytes.Clone(intact)
 		damaged[offset] ^= 1
-		o.must(os.WriteFile(path, damaged, 0o600))
+		testkit.NoError(o.t, os.WriteFile(path, damaged, 0o600))
 	}
 	o.expectDrill(code, "--repo REPO --identity IDENTITY", texts...)
-	o.must(os.WriteFile(path, intact, 0o600))
+	testkit.NoError(o.t, os.WriteFile(path, intact, 0o600))
 }
 
 func (o *drilling) checkDamage() {
@@ -252,7 +252,7 @@ func (o *drilling) checkDamage() {
 
 		// These are the bodies of visible, deleted, locked and queued mail.
 		bodies, err := o.openRepo().Bodies(o.t.Context(), s, i)
-		o.must(err)
+		testkit.NoError(o.t, err)
 		for _, body := range bodies {
 			pack, offset := o.locateObject(repo.KindBody, body.ID)
 			o.expectDamage(pack, offset, exit.Partly, "the drill failed: 1 body is damaged or missing")
@@ -274,7 +274,7 @@ func (o *drilling) checkDamage() {
 	o.expectDamage(filepath.Join(o.repo, "repo"), removed, exit.Data, "repository")
 
 	// An older snapshot must not stand in for an unreadable one.
-	o.must(os.WriteFile(manifest+"0", []byte("damaged"), 0o600))
+	testkit.NoError(o.t, os.WriteFile(manifest+"0", []byte("damaged"), 0o600))
 	o.expectDrill(exit.Partly, "--repo REPO --identity IDENTITY", "the drill failed: "+s.Name+"0")
 }
 
@@ -292,9 +292,9 @@ func (o *drilling) prepareVaultDrill() *exec.Cmd {
 func (o *drilling) checkClosedOutput() {
 	o.vault.SetFault(nil)
 	reader, writer, err := os.Pipe()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	defer writer.Close()
-	o.must(reader.Close())
+	testkit.NoError(o.t, reader.Close())
 	cmd := o.prepareVaultDrill()
 	cmd.Stderr = writer
 	if err := cmd.Run(); err != nil {
@@ -357,7 +357,7 @@ func (o *drilling) checkSignals() {
 	signalDrill := func(signal syscall.Signal) int {
 		reads.Store(0)
 		cmd := o.prepareVaultDrill()
-		o.must(cmd.Start())
+		testkit.NoError(o.t, cmd.Start())
 		ended := make(chan error, 1)
 		go func() { ended <- cmd.Wait() }()
 		select {
@@ -365,7 +365,7 @@ func (o *drilling) checkSignals() {
 		case err := <-ended:
 			o.t.Fatalf("the drill ended before its last read: %v", err)
 		}
-		o.must(cmd.Process.Signal(signal))
+		testkit.NoError(o.t, cmd.Process.Signal(signal))
 		<-ended
 		return cmd.ProcessState.ExitCode()
 	}

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -31,7 +32,7 @@ func (o *outside) fill(d *demo.Cluster, accounts []load.Account, bytes int64, se
 		count := max((bytes-done)/90_000, 50)
 		r, err := load.Deliver(o.t.Context(), &load.Target{Delivery: load.Delivery{Proto: load.LMTP, Addrs: lmtp}, Accounts: accounts},
 			load.DeliverOptions{Options: load.Options{Connections: 16, Count: int(count)}, Source: corpus.New(corpus.Mixed, seed), From: "bench@example.org"})
-		o.must(err)
+		testkit.NoError(o.t, err)
 		if len(r.Errors) > 0 || r.Bytes == 0 {
 			o.t.Fatalf("deliveries failed: %v", r.Errors)
 		}
@@ -56,14 +57,14 @@ func TestLargeBackup(t *testing.T) {
 		step = time.Now()
 	}
 	d := o.demo("a")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	api, err := adminclient.Dial(d.Info.Nodes[0].Socket)
-	o.must(err)
+	testkit.NoError(t, err)
 	all := make([]load.Account, 16)
 	for i := range all {
 		all[i] = load.Account{Address: fmt.Sprintf("user%d@altmail.example", i), Password: d.Info.Account.Password}
 		_, err := api.AddAccount(t.Context(), &adminpb.AddAccountRequest{Address: all[i].Address, Password: []byte(all[i].Password), QuotaBytes: new(uint64(0))})
-		o.must(err)
+		testkit.NoError(t, err)
 	}
 	took("start")
 	o.fill(d, all, *largeBackup<<20, 1)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -20,7 +21,7 @@ import (
 func TestRepositoryOfFirstRelease(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
-	o.must(os.CopyFS(o.repo, os.DirFS("testdata/backup-0.1.0/repo")))
+	testkit.NoError(t, os.CopyFS(o.repo, os.DirFS("testdata/backup-0.1.0/repo")))
 	o.id = "testdata/backup-0.1.0/identity"
 	var want []string
 	for _, n := range []int{3, 4, 5, 6, 7, 8, 10, 11, 12} {
@@ -30,7 +31,7 @@ func TestRepositoryOfFirstRelease(t *testing.T) {
 		var p repo.Pruned
 		for range 2 {
 			out := o.ok("backup", "prune", "--repo", o.repo, "--keep-daily", "1", "--max-unused", maxUnused, "--json")
-			o.must(json.Unmarshal([]byte(out), &p))
+			testkit.NoError(t, json.Unmarshal([]byte(out), &p))
 		}
 		if p.Packs == 0 || p.Rewritten > 0 || (p.Unused == 0) != (maxUnused == "0") {
 			t.Errorf("the second prune with --max-unused %s: %+v", maxUnused, p)
@@ -48,11 +49,11 @@ func (o *outside) extractMessages(address string) (messages []string) {
 	path := filepath.Join(o.t.TempDir(), "mail")
 	key := o.ok("backup", "restore", "--repo", o.repo, "--identity", o.id, "--account", address, "--out", path)
 	f, err := os.Open(path)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	defer f.Close()
 	x, err := restore.OpenExtract(f, strings.TrimSpace(key))
-	o.must(err)
-	o.must(x.Messages(0, func(m *restore.Message) error {
+	testkit.NoError(o.t, err)
+	testkit.NoError(o.t, x.Messages(0, func(m *restore.Message) error {
 		messages = append(messages, string(m.Raw))
 		return nil
 	}, func(uid mailstore.UID) { o.t.Errorf("message %d is lost", uid) }))

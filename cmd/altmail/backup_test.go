@@ -29,7 +29,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -56,23 +56,14 @@ func newOutside(t *testing.T) *outside {
 	}
 	dir := t.TempDir()
 	me, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o := &outside{t: t, dir: dir, exe: filepath.Join(dir, "altmail"), repo: filepath.Join(dir, "repo"), id: filepath.Join(dir, "identity"), rng: rand.New(rand.NewPCG(1, 2))}
-	o.must(os.Symlink(me, o.exe)) // TestMain makes it the command by its name
+	testkit.NoError(t, os.Symlink(me, o.exe)) // TestMain makes it the command by its name
 	id, err := age.GenerateX25519Identity()
-	o.must(err)
-	o.must(os.WriteFile(o.id, []byte(id.String()+"\n"), 0o600))
+	testkit.NoError(t, err)
+	testkit.NoError(t, os.WriteFile(o.id, []byte(id.String()+"\n"), 0o600))
 	o.to = id.Recipient().String()
 	return o
-}
-
-func (o *outside) must(err error) {
-	o.t.Helper()
-	if err != nil {
-		o.t.Fatal(err)
-	}
 }
 
 // demo returns a demo cluster in a folder.
@@ -123,7 +114,7 @@ type pulled struct {
 
 func (o *outside) pull(credential string) (p pulled) {
 	o.t.Helper()
-	o.must(json.Unmarshal([]byte(o.ok("backup", "pull", "--json", "--credential", credential, "--repo", o.repo)), &p))
+	testkit.NoError(o.t, json.Unmarshal([]byte(o.ok("backup", "pull", "--json", "--credential", credential, "--repo", o.repo)), &p))
 	return p
 }
 
@@ -139,23 +130,23 @@ func (o *outside) deliver(n *demo.Node, to string, size int) {
 	}
 	msg := fmt.Sprintf("Subject: message %d\r\nMessage-ID: <%d@example.org>\r\n\r\n%s\r\n", o.sent, o.sent, strings.ReplaceAll(string(text), "\n", "\r\n"))
 	c, err := smtp.Dial(n.SMTP)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	defer c.Close()
-	o.must(c.Mail("you@example.org"))
-	o.must(c.Rcpt(to))
+	testkit.NoError(o.t, c.Mail("you@example.org"))
+	testkit.NoError(o.t, c.Rcpt(to))
 	w, err := c.Data()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	_, err = io.WriteString(w, msg)
-	o.must(err)
-	o.must(w.Close())
-	o.must(c.Quit())
+	testkit.NoError(o.t, err)
+	testkit.NoError(o.t, w.Close())
+	testkit.NoError(o.t, c.Quit())
 }
 
 func (o *outside) imap(n *demo.Node, a demo.Account) *imapclient.Client {
 	o.t.Helper()
 	c, err := imapclient.DialTLS(n.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
-	o.must(err)
-	o.must(c.Login(a.Address, a.Password).Wait())
+	testkit.NoError(o.t, err)
+	testkit.NoError(o.t, c.Login(a.Address, a.Password).Wait())
 	return c
 }
 
@@ -167,10 +158,10 @@ func (o *outside) mail(n *demo.Node, a demo.Account) (messages, boxes map[string
 	defer c.Close()
 	messages, boxes = map[string]string{}, map[string]string{}
 	list, err := c.List("", "*", nil).Collect()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	for _, l := range list {
 		s, err := c.Select(l.Mailbox, &imap.SelectOptions{ReadOnly: true}).Wait()
-		o.must(err)
+		testkit.NoError(o.t, err)
 		boxes[l.Mailbox] = fmt.Sprint(s.UIDValidity)
 		if s.NumMessages == 0 {
 			continue
@@ -179,7 +170,7 @@ func (o *outside) mail(n *demo.Node, a demo.Account) (messages, boxes map[string
 		ms, err := c.Fetch(imap.SeqSet{{Start: 1, Stop: 0}}, &imap.FetchOptions{
 			UID: true, Flags: true, InternalDate: true, RFC822Size: true, BodySection: []*imap.FetchItemBodySection{whole},
 		}).Collect()
-		o.must(err)
+		testkit.NoError(o.t, err)
 		for _, m := range ms {
 			var flags []string
 			for _, f := range m.Flags {
@@ -199,7 +190,7 @@ func (o *outside) destroy(d *demo.Cluster) {
 	o.t.Helper()
 	for _, n := range d.Info.Nodes {
 		if pid, ok := datadir.LockOwner(n.DataDir); ok {
-			o.must(syscall.Kill(pid, syscall.SIGKILL))
+			testkit.NoError(o.t, syscall.Kill(pid, syscall.SIGKILL))
 		}
 	}
 	for _, n := range d.Info.Nodes {
@@ -207,7 +198,7 @@ func (o *outside) destroy(d *demo.Cluster) {
 			<-done
 		}
 	}
-	o.must(os.RemoveAll(d.Dir))
+	testkit.NoError(o.t, os.RemoveAll(d.Dir))
 }
 
 // killRestores kills a restore after each step, when a file or folder appears, and
@@ -216,7 +207,7 @@ func (o *outside) killRestores(restore []string, n *demo.Node) {
 	o.t.Helper()
 	for _, name := range []string{planFile, "keyring", "state", "journal", "bodies"} {
 		cmd := exec.Command(o.exe, restore...)
-		o.must(cmd.Start())
+		testkit.NoError(o.t, cmd.Start())
 		tick := time.NewTicker(time.Millisecond)
 		deadline := time.Now().Add(patience)
 		for {
@@ -229,7 +220,7 @@ func (o *outside) killRestores(restore []string, n *demo.Node) {
 			}
 		}
 		tick.Stop()
-		o.must(cmd.Process.Kill())
+		testkit.NoError(o.t, cmd.Process.Kill())
 		if err := cmd.Wait(); err == nil || cmd.ProcessState.ExitCode() != -1 {
 			o.t.Fatalf("the restore that was to end at %s: %v", name, err)
 		}
@@ -242,7 +233,7 @@ func (o *outside) restored(name string, args ...string) *demo.Cluster {
 	d := o.demo(name)
 	for i := range 3 {
 		n, err := d.Configure(fmt.Sprintf("new%d", i+1))
-		o.must(err)
+		testkit.NoError(o.t, err)
 		d.Info.Nodes = append(d.Info.Nodes, n)
 	}
 	first := d.Info.Nodes[0]
@@ -253,12 +244,12 @@ func (o *outside) restored(name string, args ...string) *demo.Cluster {
 		o.t.Errorf("restoring over what was restored: exit code %d", code)
 	}
 	for i, n := range d.Info.Nodes {
-		o.must(d.AddNode(i, n))
+		testkit.NoError(o.t, d.AddNode(i, n))
 		if i == 0 {
-			o.must(d.WaitHealthy(1, patience))
+			testkit.NoError(o.t, d.WaitHealthy(1, patience))
 		}
 	}
-	o.must(d.WaitHealthy(3, 2*patience+o.slow))
+	testkit.NoError(o.t, d.WaitHealthy(3, 2*patience+o.slow))
 	if out := o.ok("cluster", "open", "--config", d.Info.Nodes[2].Config); out != "logins are open, after a restore\n" {
 		o.t.Errorf("open: %q", out)
 	}
@@ -271,11 +262,11 @@ func (o *outside) restored(name string, args ...string) *demo.Cluster {
 // TestBackup pulls a cluster twice, destroys it and restores it into new nodes. A
 // client that was in sync continues.
 func TestBackup(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	acc := d.Info.Account
 	for i := range 120 {
 		o.deliver(d.Info.Nodes[i%3], acc.Address, 300+o.rng.IntN(5000))
@@ -284,20 +275,20 @@ func TestBackup(t *testing.T) {
 	o.checkSearch(d.Info.Nodes[0], acc)
 	o.awaitIndex(d.Info.Nodes[1], 120)
 	c := o.imap(d.Info.Nodes[1], acc)
-	o.must(c.Create("Kept", nil).Wait())
+	testkit.NoError(t, c.Create("Kept", nil).Wait())
 	_, err := c.Select("INBOX", nil).Wait()
-	o.must(err)
+	testkit.NoError(t, err)
 	var uids imap.UIDSet
 	uids.AddRange(10, 20)
-	o.must(c.Store(uids, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagSeen, imap.FlagFlagged, "$Work"}}, nil).Close())
+	testkit.NoError(t, c.Store(uids, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagSeen, imap.FlagFlagged, "$Work"}}, nil).Close())
 	_, err = c.Copy(uids, "Kept").Wait()
-	o.must(err)
+	testkit.NoError(t, err)
 	o.ok("account", "set", acc.Address, "--undelete", "3d", "--config", d.Info.Nodes[0].Config)
 	var gone imap.UIDSet
 	gone.AddRange(1, 5)
-	o.must(c.Store(gone, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
-	o.must(c.Expunge().Close())
-	o.must(c.Close())
+	testkit.NoError(t, c.Store(gone, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
+	testkit.NoError(t, c.Expunge().Close())
+	testkit.NoError(t, c.Close())
 
 	o.putScript(d, "main", "keep;")
 	cred := o.grant(d, "outside")
@@ -430,7 +421,7 @@ func (o *outside) messages(d *demo.Cluster, before map[string]string) {
 	}
 	c := o.imap(d.Info.Nodes[0], acc)
 	defer c.Close()
-	o.must(c.Delete("Kept").Wait())
+	testkit.NoError(o.t, c.Delete("Kept").Wait())
 	o.t.Log(o.ok(append(o.extract(d, "--mailbox", "Kept"), "--back")...))
 	again, after := o.mail(d.Info.Nodes[2], acc)
 	for k, v := range before {
@@ -454,11 +445,11 @@ func (o *outside) emptied(d *demo.Cluster, cred string) {
 	c := o.imap(d.Info.Nodes[1], acc)
 	defer c.Close()
 	_, err := c.Select("Kept", nil).Wait()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	var all imap.UIDSet
 	all.AddRange(1, 0)
-	o.must(c.Store(all, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
-	o.must(c.Expunge().Close())
+	testkit.NoError(o.t, c.Store(all, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
+	testkit.NoError(o.t, c.Expunge().Close())
 	o.ok("backup", "pull", "--quiet", "--logs", "--credential", cred, "--repo", o.repo)
 	o.t.Log(o.ok("backup", "restore", "--config", d.Info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id,
 		"--account", acc.Address, "--mailbox", "Kept", "--into", "Then", "--at", at))
@@ -492,10 +483,10 @@ func (o *outside) pruned() {
 	o.t.Helper()
 	ctx := o.t.Context()
 	r, err := repo.Open(ctx, repo.NewDir(vfs.Default, o.repo))
-	o.must(err)
+	testkit.NoError(o.t, err)
 	snapshots := func() (names []string) {
 		all, _, err := r.Snapshots(ctx)
-		o.must(err)
+		testkit.NoError(o.t, err)
 		for _, s := range all {
 			names = append(names, s.Name)
 		}
@@ -503,12 +494,12 @@ func (o *outside) pruned() {
 	}
 	before := snapshots()
 	done, err := r.Reading(ctx, time.Now(), &repo.Snapshot{Name: before[0]})
-	o.must(err)
+	testkit.NoError(o.t, err)
 	o.ok("backup", "prune", "--keep-daily", "1", "--repo", o.repo)
 	if now := snapshots(); len(now) >= len(before) || !slices.Contains(now, before[0]) {
 		o.t.Errorf("while the first one of %q is restored there are %q", before, now)
 	}
-	o.must(done())
+	testkit.NoError(o.t, done())
 	o.ok("backup", "prune", "--keep-daily", "1", "--repo", o.repo)
 	if now := snapshots(); slices.Contains(now, before[0]) || !slices.Contains(now, before[len(before)-1]) {
 		o.t.Errorf("after that there are %q", now)
@@ -520,10 +511,10 @@ func (o *outside) killPulls(cred string, n int) {
 	o.t.Helper()
 	for range n {
 		cmd := exec.Command(o.exe, "backup", "pull", "--quiet", "--credential", cred, "--repo", o.repo)
-		o.must(cmd.Start())
+		testkit.NoError(o.t, cmd.Start())
 		after := time.NewTimer(time.Duration(5+o.rng.IntN(150)) * time.Millisecond)
 		<-after.C
-		o.must(cmd.Process.Kill())
+		testkit.NoError(o.t, cmd.Process.Kill())
 		// Killed, or done just before.
 		if err := cmd.Wait(); err != nil && cmd.ProcessState.ExitCode() != -1 {
 			o.t.Fatal(err)
@@ -545,15 +536,15 @@ func (o *outside) mbsync(step string, n *demo.Node, a demo.Account) map[string]s
 		return nil
 	}
 	host, port, err := net.SplitHostPort(n.IMAPS)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	home := filepath.Join(o.dir, "mbsync")
-	o.must(os.MkdirAll(filepath.Join(home, "mail"), 0o700))
+	testkit.NoError(o.t, os.MkdirAll(filepath.Join(home, "mail"), 0o700))
 	cert := filepath.Join(home, step+".pem")
-	o.must(os.WriteFile(cert, serverCertificate(o.t, n.IMAPS), 0o600))
+	testkit.NoError(o.t, os.WriteFile(cert, serverCertificate(o.t, n.IMAPS), 0o600))
 	rc := fmt.Sprintf("IMAPAccount a\nHost %s\nPort %s\nUser %s\nPass %s\nSSLType IMAPS\nCertificateFile %s\nAuthMechs LOGIN\n\n"+
 		"IMAPStore far\nAccount a\n\nMaildirStore near\nPath %s/mail/\nInbox %s/mail/INBOX\nSubFolders Verbatim\n\n"+
 		"Channel all\nFar :far:\nNear :near:\nPatterns *\nCreate Near\nExpunge Both\nSyncState *\n", host, port, a.Address, a.Password, cert, home, home)
-	o.must(os.WriteFile(filepath.Join(home, "rc"), []byte(rc), 0o600))
+	testkit.NoError(o.t, os.WriteFile(filepath.Join(home, "rc"), []byte(rc), 0o600))
 	ctx, cancel := context.WithTimeout(o.t.Context(), 2*time.Minute+o.slow)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, path, "-c", filepath.Join(home, "rc"), "-a", "-V")
@@ -563,7 +554,7 @@ func (o *outside) mbsync(step string, n *demo.Node, a demo.Account) map[string]s
 		o.t.Fatalf("mbsync, %s: %v: %s", step, err, out)
 	}
 	files := map[string]string{}
-	o.must(filepath.WalkDir(filepath.Join(home, "mail"), func(p string, e fs.DirEntry, err error) error {
+	testkit.NoError(o.t, filepath.WalkDir(filepath.Join(home, "mail"), func(p string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() || strings.HasPrefix(e.Name(), ".") {
 			return err
 		}
@@ -580,9 +571,7 @@ func (o *outside) mbsync(step string, n *demo.Node, a demo.Account) map[string]s
 func serverCertificate(t *testing.T, addr string) []byte {
 	t.Helper()
 	c, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	return pemCertificate(c.ConnectionState().PeerCertificates[0].Raw)
 }

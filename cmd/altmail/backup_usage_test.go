@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -17,13 +17,9 @@ import (
 func TestBackupUsage(t *testing.T) {
 	dir := t.TempDir()
 	other := filepath.Join(dir, "other")
-	if err := os.Mkdir(other, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Mkdir(other, 0o700))
 	bad := filepath.Join(dir, "bad")
-	if err := os.WriteFile(bad, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(bad, []byte("x"), 0o600))
 	for _, c := range []struct {
 		args string
 		code int
@@ -60,7 +56,7 @@ func (o *outside) extract(d *demo.Cluster, selection ...string) (load []string) 
 	o.t.Helper()
 	file := filepath.Join(o.t.TempDir(), "mail")
 	key := o.ok(append([]string{"backup", "restore", "--repo", o.repo, "--identity", o.id, "--account", d.Info.Account.Address, "--out", file}, selection...)...)
-	o.must(os.WriteFile(file+".key", []byte(key), 0o600))
+	testkit.NoError(o.t, os.WriteFile(file+".key", []byte(key), 0o600))
 	return []string{"backup", "load", file, "--password-file", file + ".key", "--config", d.Info.Nodes[len(d.Info.Nodes)/2].Config}
 }
 
@@ -68,22 +64,22 @@ func (o *outside) extract(d *demo.Cluster, selection ...string) (load []string) 
 func (o *outside) addNewOwner(address, config string) {
 	o.t.Helper()
 	password := filepath.Join(o.t.TempDir(), "password")
-	o.must(os.WriteFile(password, []byte("another password\n"), 0o600))
+	testkit.NoError(o.t, os.WriteFile(password, []byte("another password\n"), 0o600))
 	o.ok("address", "release", address, "--config", config)
 	o.ok("account", "add", address, "--password-file", password, "--config", config)
 }
 
 // An address may pass to another person between the backup and the restore.
 func TestLoadIntoNewOwner(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	address, config := d.Info.Account.Address, d.Info.Nodes[0].Config
 	c := o.imap(d.Info.Nodes[0], d.Info.Account)
-	o.must(c.Create("Kept", nil).Wait())
-	o.must(c.Close())
+	testkit.NoError(t, c.Create("Kept", nil).Wait())
+	testkit.NoError(t, c.Close())
 	o.pull(o.grant(d, "outside"))
 	load := o.extract(d)
 	back := append(o.extract(d, "--mailbox", "Kept"), "--back")

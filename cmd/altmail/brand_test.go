@@ -7,16 +7,16 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestUsersSeeProviderLinks follows the settings to the notices and refusals of a running node.
 func TestUsersSeeProviderLinks(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	n, a := d.Info.Nodes[0], d.Info.Account
 	const payment = "https://example.org/pay"
 	o.ok("config", "set", "provider.payment_url", payment, "--config", n.Config)
@@ -42,7 +42,7 @@ func TestUsersSeeProviderLinks(t *testing.T) {
 	}
 
 	file := filepath.Join(t.TempDir(), "password")
-	o.must(os.WriteFile(file, []byte("Blåbärssoppa-vid-sjön"), 0o600))
+	testkit.NoError(t, os.WriteFile(file, []byte("Blåbärssoppa-vid-sjön"), 0o600))
 	o.ok("account", "add", "bo@altmail.example", "--password-file", file, "--config", n.Config)
 	o.ok("domain", "postmaster", "bo@altmail.example", "--config", n.Config)
 	o.ok("account", "set", a.Address, "--step", "read-only", "--config", n.Config)

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -71,14 +71,14 @@ func (o *offloading) compareMail(n *demo.Node) {
 
 // TestOffloadedMailSurvives follows offloaded mail through restores, a recovery, a repair and a detach.
 func TestOffloadedMailSurvives(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := &offloading{outside: newOutside(t), store: offloadtest.NewStore(t)}
 	o.keys, o.cluster = filepath.Join(o.dir, "keys"), o.demo("a")
 	keys, err := json.Marshal(offloadtest.Keys)
-	o.must(err)
-	o.must(os.WriteFile(o.keys, keys, 0o600))
-	o.must(o.cluster.Start(1))
+	testkit.NoError(t, err)
+	testkit.NoError(t, os.WriteFile(o.keys, keys, 0o600))
+	testkit.NoError(t, o.cluster.Start(1))
 	o.node, o.account = o.cluster.Info.Nodes[0], o.cluster.Info.Account
 	for _, size := range []int{20_000, 30_000, 3_000_000, 100} {
 		o.deliver(o.node, o.account.Address, size)
@@ -96,7 +96,7 @@ func TestOffloadedMailSurvives(t *testing.T) {
 	o.expect(o.node, exit.Done, "check --bodies", "0 problems")
 	o.expect(o.node, exit.Done, "audit list --verb bucket", "bucket attach", "bucket set", "bucket claim", "bucket repair", "accept-risk=lose-messages", "bucket detach")
 	log, err := os.ReadFile(filepath.Join(filepath.Dir(o.node.Config), "log"))
-	if o.must(err); !strings.Contains(string(log), "the bucket is detached") || strings.Contains(string(log), offloadtest.Keys.Secret) {
+	if testkit.NoError(t, err); !strings.Contains(string(log), "the bucket is detached") || strings.Contains(string(log), offloadtest.Keys.Secret) {
 		t.Errorf("the node's log: %s", log)
 	}
 }
@@ -141,11 +141,11 @@ func (o *offloading) attachAndPull() {
 func (o *offloading) startRestored(name string, restore func(*demo.Node), status ...string) {
 	d := o.demo(name)
 	n, err := d.Configure(name)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	d.Info.Nodes = []*demo.Node{n}
 	restore(n)
-	o.must(d.AddNode(0, n))
-	o.must(d.WaitHealthy(1, patience))
+	testkit.NoError(o.t, d.AddNode(0, n))
+	testkit.NoError(o.t, d.WaitHealthy(1, patience))
 	o.compareMail(n)
 	o.expect(n, exit.Done, "bucket status", status...)
 	o.expect(n, exit.Done, "check --bodies", "0 problems")
@@ -171,7 +171,7 @@ func (o *offloading) restoreBothWays() {
 	defer o.store.SetFault(nil)
 	o.startRestored("local", func(n *demo.Node) {
 		o.expect(n, exit.NotAllowed, "backup restore --repo DIR/partial --identity IDENTITY", "3 bodies are damaged or missing")
-		o.must(os.RemoveAll(n.DataDir))
+		testkit.NoError(o.t, os.RemoveAll(n.DataDir))
 		o.expect(n, exit.Done, restore, "never uses the former folder "+former)
 	}, "no bucket is attached")
 	o.startRestored("offloaded", func(n *demo.Node) {
@@ -198,12 +198,12 @@ func (o *offloading) recoverAndClaim() {
 	o.expect(n, exit.Done, "cluster recover --open --accept-risk lose-mail", "altmail bucket claim")
 	o.cluster = o.demo("a")
 	o.cluster.Info.Nodes = []*demo.Node{n}
-	o.must(o.cluster.Serve(n))
+	testkit.NoError(o.t, o.cluster.Serve(n))
 	o.awaitOutput(n, "cluster status", "the cluster was recovered")
 	o.expect(n, exit.Partly, "bucket status --json", `"needs_claim": true`)
 	o.expect(n, exit.NotAllowed, "bucket detach", "altmail bucket claim")
 	o.expect(n, exit.Done, "bucket claim", "owns the folder")
-	o.must(o.cluster.WaitHealthy(1, patience))
+	testkit.NoError(o.t, o.cluster.WaitHealthy(1, patience))
 	o.compareMail(n)
 }
 

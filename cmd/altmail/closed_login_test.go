@@ -8,17 +8,17 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestClosedAccountExplainsItself checks that the user of a closed account, who cannot read the mail
 // about its erasure, gets its time at a login (H28), and that a stranger does not.
 func TestClosedAccountExplainsItself(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	n, account := d.Info.Nodes[0], d.Info.Account
 	o.ok("account", "close", account.Address, "--yes", "--config", n.Config)
 	for _, password := range []string{account.Password, "wrong"} {
@@ -41,14 +41,14 @@ func TestClosedAccountExplainsItself(t *testing.T) {
 func (o *outside) talk(endpoint, commands string) string {
 	o.t.Helper()
 	c, err := tls.Dial("tcp", endpoint, &tls.Config{InsecureSkipVerify: true})
-	o.must(err)
+	testkit.NoError(o.t, err)
 	defer c.Close()
-	o.must(c.SetDeadline(time.Now().Add(patience)))
+	testkit.NoError(o.t, c.SetDeadline(time.Now().Add(patience)))
 	_, err = c.Read(make([]byte, 4096))
-	o.must(err)
+	testkit.NoError(o.t, err)
 	_, err = io.WriteString(c, commands)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	answer, err := io.ReadAll(c)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return string(answer)
 }

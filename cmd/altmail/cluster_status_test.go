@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -32,9 +33,7 @@ func TestConditionKinds(t *testing.T) {
 func renderStatus(t *testing.T, r *adminpb.ClusterStatusResponse, verbose bool) string {
 	t.Helper()
 	var out strings.Builder
-	if err := printStatus(&env{stdout: &out}, r, verbose); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, printStatus(&env{stdout: &out}, r, verbose))
 	return out.String()
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -31,9 +32,7 @@ func TestConfigCheckAsServiceUser(t *testing.T) {
 	if os.Geteuid() == 0 {
 		err = errors.Join(err, os.Chown(c.DataDir, 65534, 65534))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// A process of its own, because the command gives up root.
 	cmd := exec.CommandContext(t.Context(), "altmail", "config", "check", "--config", file)
 	out, err := cmd.CombinedOutput()

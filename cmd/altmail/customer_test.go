@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/customer"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -41,11 +41,11 @@ func (c *customers) visitBoth(n *demo.Node, when string, visit func(*customer.Cu
 // TestCustomerData follows the data of plans, credentials, the page, undelete and the trace through
 // a change of the root key, a theft, a recovery, a restore and an erasure.
 func TestCustomerData(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	one, two, three := d.Info.Nodes[0], d.Info.Nodes[1], d.Info.Nodes[2]
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
@@ -66,7 +66,7 @@ func TestCustomerData(t *testing.T) {
 		t.Errorf("a link from before the theft: %v", err)
 	}
 	c.plain.ResetLink = strings.TrimSpace(o.ok("account", "reset", c.plain.Address, "--config", one.Config))
-	o.must(c.plain.OpenLink(ctx, o.reach(one)))
+	testkit.NoError(t, c.plain.OpenLink(ctx, o.reach(one)))
 
 	o.same(one)
 	o.kill(d, one, two)
@@ -75,11 +75,11 @@ func TestCustomerData(t *testing.T) {
 	}
 	d = o.demo("a")
 	d.Info.Nodes = []*demo.Node{one}
-	o.must(d.Serve(one))
-	o.must(d.WaitHealthy(1, patience))
+	testkit.NoError(t, d.Serve(one))
+	testkit.NoError(t, d.WaitHealthy(1, patience))
 	o.ok("cluster", "open", "--config", one.Config)
 	c.visitBoth(one, "after a theft and a recovery", (*customer.Customer).Verify)
-	o.must(c.plain.OpenLink(ctx, o.reach(one)))
+	testkit.NoError(t, c.plain.OpenLink(ctx, o.reach(one)))
 	c.visitBoth(one, "the recovery code after a theft", (*customer.Customer).UseCode)
 	o.kill(d, one)
 
@@ -95,11 +95,11 @@ func TestCustomerData(t *testing.T) {
 func (o *outside) restoreOneNode() *demo.Node {
 	d := o.demo("b")
 	n, err := d.Configure("new")
-	o.must(err)
+	testkit.NoError(o.t, err)
 	d.Info.Nodes = []*demo.Node{n}
 	o.ok("backup", "restore", "--open", "--config", n.Config, "--repo", o.repo, "--identity", o.id)
-	o.must(d.AddNode(0, n))
-	o.must(d.WaitHealthy(1, patience))
+	testkit.NoError(o.t, d.AddNode(0, n))
+	testkit.NoError(o.t, d.WaitHealthy(1, patience))
 	return n
 }
 
@@ -145,9 +145,9 @@ func (c *customers) restoreSingly(n *demo.Node) {
 	// come back; hidden mail does not.
 	const all = "restored 5 messages"
 	secret := filepath.Join(c.dir, "secret")
-	c.must(os.WriteFile(secret, []byte(c.locked.AppPassword), 0o600))
+	testkit.NoError(c.t, os.WriteFile(secret, []byte(c.locked.AppPassword), 0o600))
 	restore(exit.NotAllowed, "neither the password nor the recovery code", c.locked, "--password-file", secret)
-	c.must(os.WriteFile(secret, []byte(c.locked.Code), 0o600))
+	testkit.NoError(c.t, os.WriteFile(secret, []byte(c.locked.Code), 0o600))
 	restore(exit.Done, all, c.locked, "--password-file", secret)
 	restore(exit.Data, "", c.plain, "--mailbox", c.plain.Folder)
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -63,11 +63,11 @@ func flipBit(n *demo.Node, pattern string, eighth int) error {
 // not: no client ever sees a wrong byte, and the node is complete and consistent
 // again, by itself or when it is started as systemd does.
 func TestDamage(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	quick(o, d, 7*24*time.Hour)
 	n := d.Info.Nodes[2]
 	for i := range 70 { // enough for a search index
@@ -106,17 +106,17 @@ func TestDamage(t *testing.T) {
 				// An account is indexed once somebody searches it.
 				m := o.imap(n, d.Info.Account)
 				_, err := m.Select("INBOX", nil).Wait()
-				o.must(err)
+				testkit.NoError(t, err)
 				_, err = m.Search(&imap.SearchCriteria{Body: []string{"abc"}}, nil).Wait()
-				o.must(err)
-				o.must(m.Close())
+				testkit.NoError(t, err)
+				testkit.NoError(t, m.Close())
 			}
 			if strings.HasPrefix(c.file, "state/") {
 				// A small state that arrived from another node is in memory and the
 				// journal until the node starts again.
 				stopNode(t, d, n)
-				o.must(d.Serve(n))
-				o.must(d.WaitHealthy(3, 2*patience))
+				testkit.NoError(t, d.Serve(n))
+				testkit.NoError(t, d.WaitHealthy(3, 2*patience))
 			}
 			for until := time.Now().Add(2 * patience); ; {
 				files, err := filepath.Glob(filepath.Join(n.DataDir, c.file))
@@ -153,7 +153,7 @@ func (o *outside) hurt(d *demo.Cluster, n *demo.Node, file string, running bool,
 	}
 	logPath := filepath.Join(filepath.Dir(n.Config), "log")
 	before, err := os.ReadFile(logPath)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	deadline := time.Now().Add(4 * patience)
 	// A running node may have just created the file, or removed it.
 	for err := flipBit(n, file, eighth); err != nil; err = flipBit(n, file, eighth) {
@@ -164,7 +164,7 @@ func (o *outside) hurt(d *demo.Cluster, n *demo.Node, file string, running bool,
 	for {
 		// systemd starts it again whenever it ends.
 		if hasEnded(d, n) {
-			o.must(d.Serve(n))
+			testkit.NoError(o.t, d.Serve(n))
 		}
 		out, code := o.run("check", "--repair", "--bodies", "--config", n.Config)
 		if code == exit.Done && d.WaitHealthy(3, time.Second) == nil {
@@ -179,18 +179,18 @@ func (o *outside) hurt(d *demo.Cluster, n *demo.Node, file string, running bool,
 		}
 	}
 	log, err := os.ReadFile(logPath)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return string(log[len(before):])
 }
 
 // A node with a truncated or missing state file heals at its first start. A node
 // without its keyring is not mistaken for a new one.
 func TestLostFiles(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	n := d.Info.Nodes[2]
 	for range 5 {
 		o.deliver(n, d.Info.Account.Address, 300)
@@ -198,22 +198,22 @@ func TestLostFiles(t *testing.T) {
 	want, _ := o.mail(n, d.Info.Account)
 	for i, pattern := range []string{"MANIFEST-*", "*.sst"} {
 		stopNode(t, d, n)
-		o.must(d.Serve(n)) // moves the rows into a table
-		o.must(d.WaitHealthy(3, 2*patience))
+		testkit.NoError(t, d.Serve(n)) // moves the rows into a table
+		testkit.NoError(t, d.WaitHealthy(3, 2*patience))
 		stopNode(t, d, n)
 		files, err := filepath.Glob(filepath.Join(n.DataDir, "state", pattern))
-		o.must(err)
+		testkit.NoError(t, err)
 		for _, f := range files {
 			info, err := os.Stat(f)
-			o.must(err)
+			testkit.NoError(t, err)
 			if pattern == "*.sst" {
-				o.must(os.Remove(f))
+				testkit.NoError(t, os.Remove(f))
 			} else {
-				o.must(os.Truncate(f, info.Size()-22))
+				testkit.NoError(t, os.Truncate(f, info.Size()-22))
 			}
 		}
-		o.must(d.Serve(n))
-		o.must(d.WaitHealthy(3, 2*patience))
+		testkit.NoError(t, d.Serve(n))
+		testkit.NoError(t, d.WaitHealthy(3, 2*patience))
 		o.same(n)
 		if got, _ := o.mail(n, d.Info.Account); len(got) != 5 || !maps.Equal(got, want) {
 			t.Errorf("%s: the node shows %v, want %v", pattern, got, want)
@@ -225,7 +225,7 @@ func TestLostFiles(t *testing.T) {
 	}
 	stopNode(t, d, n)
 	ring := filepath.Join(n.DataDir, "keyring")
-	o.must(os.Remove(ring))
+	testkit.NoError(t, os.Remove(ring))
 	for verb, want := range map[string]int{"serve": exit.Config, "cluster init": exit.NotAllowed} {
 		cmd := exec.Command(o.exe, append(strings.Fields(verb), "--config", n.Config)...)
 		out, err := cmd.CombinedOutput()
@@ -241,27 +241,27 @@ func TestLostFiles(t *testing.T) {
 // TestDeletedActiveFile deletes each kind of file that a running node writes new mail to. The node
 // must exit instead of confirming mail that it cannot keep, and gets all mail back at its next start.
 func TestDeletedActiveFile(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	n := d.Info.Nodes[2]
 	for i, pattern := range []string{"bodies/*/*.seg", "journal/*.journal", "groups/1/raft.db", "groups/0/raft.db"} {
 		o.deliver(n, d.Info.Account.Address, 3000)
 		o.same(n)
 		files, err := filepath.Glob(filepath.Join(n.DataDir, pattern))
-		o.must(err)
+		testkit.NoError(t, err)
 		for _, file := range files {
-			o.must(os.Remove(file))
+			testkit.NoError(t, os.Remove(file))
 		}
 		select {
 		case <-d.Done(n):
 		case <-time.After(patience):
 			t.Fatalf("the node goes on without %s, which were %q", pattern, files)
 		}
-		o.must(d.Serve(n))
-		o.must(d.WaitHealthy(3, 2*patience))
+		testkit.NoError(t, d.Serve(n))
+		testkit.NoError(t, d.WaitHealthy(3, 2*patience))
 		if out, code := o.run("check", "--bodies", "--config", n.Config); code != exit.Done {
 			t.Fatalf("after the loss of %s, the check exits %d: %s", pattern, code, out)
 		}

@@ -24,7 +24,7 @@ import (
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/demo"
@@ -45,9 +45,7 @@ func stopNode(t *testing.T, d *demo.Cluster, n *demo.Node) {
 	if !ok {
 		return
 	}
-	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, syscall.Kill(pid, syscall.SIGTERM))
 	<-d.Done(n)
 }
 
@@ -91,9 +89,9 @@ type thief struct {
 // openRing opens a node's keyring with today's keys.
 func openRing(o *outside, n *demo.Node) *keyring.Ring {
 	cfg, err := config.Load(n.Config)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	ring, err := keyring.Open(cfg.KeyringPath(), keyring.FileSource{Path: cfg.Key.File})
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return ring
 }
 
@@ -108,47 +106,47 @@ func (allLive) DurableApplied(cluster.GroupID) uint64                    { retur
 func rob(o *outside, n *demo.Node) (th thief) {
 	o.t.Helper()
 	cfg, err := config.Load(n.Config)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	ring := openRing(o, n)
 	defer ring.Close()
 	th.logKeys, th.fileKeys = ring.LogKeyEpochs(), ring.FileKeyEpochs()
 	th.state = filepath.Join(o.dir, "thief")
-	o.must(os.CopyFS(th.state, os.DirFS(filepath.Join(cfg.DataDir, "state"))))
+	testkit.NoError(o.t, os.CopyFS(th.state, os.DirFS(filepath.Join(cfg.DataDir, "state"))))
 	local, _, err := member.LoadLocal(ring)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), filepath.Join(o.dir, "thief"), machine.Options{})
-	o.must(err)
-	defer func() { o.must(db.Close()) }() // after its machines
+	testkit.NoError(o.t, err)
+	defer func() { testkit.NoError(o.t, db.Close()) }() // after its machines
 	j, err := journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: func(err error) { o.t.Error(err) }})
-	o.must(err)
+	testkit.NoError(o.t, err)
 	bodies, err := body.Open(vfs.Default, filepath.Join(cfg.DataDir, "bodies"), j, body.Options{Fatal: func(err error) { o.t.Error(err) }, Live: allLive{}})
-	o.must(err)
+	testkit.NoError(o.t, err)
 	for _, g := range local.Identity().Groups {
 		if g == cluster.Directory {
 			continue
 		}
 		m, err := state.Open(db, g)
-		o.must(err)
+		testkit.NoError(o.t, err)
 		for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
-			o.must(err)
+			testkit.NoError(o.t, err)
 			h, err := bodies.Open(g, ref.ID)
-			o.must(err)
+			testkit.NoError(o.t, err)
 			b, err := io.ReadAll(io.NewSectionReader(h, 0, h.Size()))
-			o.must(err)
-			o.must(h.Close())
+			testkit.NoError(o.t, err)
+			testkit.NoError(o.t, h.Close())
 			th.bodies = append(th.bodies, b)
 		}
-		defer func() { o.must(m.Close()) }()
+		defer func() { testkit.NoError(o.t, m.Close()) }()
 	}
-	o.must(bodies.Close())
-	o.must(j.Close())
+	testkit.NoError(o.t, bodies.Close())
+	testkit.NoError(o.t, j.Close())
 	return th
 }
 
 // holds looks for pieces of the ciphertext in every file of a node.
 func (th thief) holds(o *outside, n *demo.Node) (found []string) {
 	o.t.Helper()
-	o.must(filepath.WalkDir(n.DataDir, func(path string, e fs.DirEntry, err error) error {
+	testkit.NoError(o.t, filepath.WalkDir(n.DataDir, func(path string, e fs.DirEntry, err error) error {
 		if os.IsNotExist(err) {
 			return nil
 		}
@@ -179,10 +177,10 @@ func (th thief) opens(o *outside, n *demo.Node) (found []string) {
 	ring := openRing(o, n)
 	defer ring.Close()
 	files, err := os.ReadDir(th.state)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	for _, f := range files {
 		e, ok, err := cryptfs.Epoch(vfs.Default, filepath.Join(th.state, f.Name()))
-		o.must(err)
+		testkit.NoError(o.t, err)
 		if ok && slices.Contains(th.fileKeys, keyring.Epoch(e)) {
 			if _, err := ring.FileKeyAt(keyring.Epoch(e)); err == nil {
 				found = append(found, f.Name())
@@ -203,16 +201,16 @@ func (th thief) opens(o *outside, n *demo.Node) (found []string) {
 // of the previously stolen data. Before that, the same search finds everything, which shows that it
 // would detect a failed erasure.
 func TestErased(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
 	const within = time.Minute
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	nodes := d.Info.Nodes
 	quick(o, d, within)
 	pw := filepath.Join(o.dir, "pw")
-	o.must(os.WriteFile(pw, []byte("correct horse battery\n"), 0o600))
+	testkit.NoError(t, os.WriteFile(pw, []byte("correct horse battery\n"), 0o600))
 	closing := demo.Account{Address: "closing@altmail.example", Password: "correct horse battery"}
 	o.ok("account", "add", closing.Address, "--config", nodes[0].Config, "--password-file", pw)
 	// The expunged message is hidden first, and expires while the cluster is idle.
@@ -228,8 +226,8 @@ func TestErased(t *testing.T) {
 	if len(th.bodies) != 2 {
 		t.Fatalf("%d bodies, not 2", len(th.bodies))
 	}
-	o.must(d.Serve(last))
-	o.must(d.WaitHealthy(3, 2*patience))
+	testkit.NoError(t, d.Serve(last))
+	testkit.NoError(t, d.WaitHealthy(3, 2*patience))
 
 	// A client that has the mailbox open goes on asking.
 	open := make([]*imapclient.Client, len(nodes))
@@ -237,14 +235,14 @@ func TestErased(t *testing.T) {
 		open[i] = o.imap(n, d.Info.Account)
 		defer open[i].Close()
 		s, err := open[i].Select("INBOX", nil).Wait()
-		o.must(err)
+		testkit.NoError(t, err)
 		if s.NumMessages != 1 {
 			t.Fatalf("%s has %d messages", n.Name, s.NumMessages)
 		}
 	}
 	deleted := time.Now()
-	o.must(open[0].Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
-	o.must(open[0].Expunge().Close())
+	testkit.NoError(t, open[0].Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
+	testkit.NoError(t, open[0].Expunge().Close())
 	o.ok("account", "close", "--now", "--yes", closing.Address, "--config", nodes[0].Config)
 	section := &imap.FetchItemBodySection{Peek: true}
 	for i, n := range nodes {
@@ -259,7 +257,7 @@ func TestErased(t *testing.T) {
 			}
 		}
 		c, err := imapclient.DialTLS(n.IMAPS, &imapclient.Options{TLSConfig: insecure})
-		o.must(err)
+		testkit.NoError(t, err)
 		if err := c.Login(closing.Address, closing.Password).Wait(); err == nil {
 			t.Errorf("%s lets a closed account in", n.Name)
 		}
@@ -292,7 +290,7 @@ func TestErased(t *testing.T) {
 					OldestSeconds int64 `json:"oldest_seconds,string"`
 				}
 			}
-			o.must(json.Unmarshal([]byte(out), &r))
+			testkit.NoError(t, json.Unmarshal([]byte(out), &r))
 			if len(r.Dead) != 8 || len(r.Problems) > 0 {
 				t.Fatalf("check --erased: exit code %d: %s", code, out)
 			}

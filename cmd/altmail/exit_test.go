@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -63,9 +64,7 @@ func TestUnwritten(t *testing.T) {
 	dir := t.TempDir()
 	conf := filepath.Join(dir, "altmail.toml")
 	text := fmt.Sprintf("name = 'n1'\ndata_dir = '%[1]s/data'\n[key]\nfile = '%[1]s/key'\n[cluster]\nadvertise = '127.0.0.1:1'\n", dir)
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(conf, []byte(text), 0o600))
 	var said bytes.Buffer
 	code := run(t.Context(), []string{"cluster", "init", "--config", conf}, strings.NewReader(""), full{}, &said)
 	if code != exit.Failed || !strings.Contains(said.String(), "the result could not be written: no space left") {

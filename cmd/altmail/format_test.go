@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -35,12 +36,8 @@ func TestAnotherFormatIsRefused(t *testing.T) {
 		"backup/repo":        []byte(`{"version":4,"id":"00","cluster":"00"}`),
 	} {
 		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, content, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		testkit.NoError(t, os.WriteFile(path, content, 0o600))
 	}
 	before := describeFiles(t, dir)
 
@@ -85,8 +82,6 @@ func describeFiles(t *testing.T, dir string) map[string]string {
 		files[path] = fmt.Sprintf("%v %x", info.ModTime(), sha256.Sum256(content))
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return files
 }

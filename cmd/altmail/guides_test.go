@@ -8,24 +8,22 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestGuideCommandsParse checks the verbs and flags of every altmail command that
 // a guide shows behind a prompt. The tests in bench/e2e/guides also run most of them.
 func TestGuideCommandsParse(t *testing.T) {
 	files, err := filepath.Glob("../../docs/*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	command := regexp.MustCompile(`(?m)^\w*[#$] (?:.*(?: --|&&|[|;]) |go run \./cmd/|\./)?altmail (.*?)(?: [ <>|&#]|$)`)
 	word := regexp.MustCompile(`"[^"]*"|'[^']*'|\S+`)
 	continued := regexp.MustCompile(`\\\n *`)
 	n := 0
 	for _, file := range append(files, "../../README.md") {
 		b, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, m := range command.FindAllStringSubmatch(continued.ReplaceAllString(string(b), ""), -1) {
 			n++
 			args := word.FindAllString(m[1], -1)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -38,12 +39,8 @@ func TestExamples(t *testing.T) {
 	for _, node := range p.Model.Leaves(false) {
 		help.Reset()
 		v, err := parseArgs(p, append(strings.Fields(node.Path()), "--help"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := runVerb(nil, v); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
+		testkit.NoError(t, runVerb(nil, v))
 		_, examples, _ := strings.Cut(help.String(), "\nExamples:\n")
 		if !strings.Contains(examples, node.FullPath()) {
 			t.Errorf("%s has no example; add one to manual/examples.txt", node.Path())

@@ -10,6 +10,7 @@ import (
 
 	"filippo.io/age"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -23,9 +24,7 @@ func readTypedIdentities(ctx context.Context, text string) ([]age.Identity, erro
 
 func TestIdentityTypedFromPaper(t *testing.T) {
 	hybrid, err := age.GenerateHybridIdentity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	both := paperKey + " " + hybrid.String()
 	for _, c := range []struct{ name, text, want string }{
 		{"as age-keygen writes it", "# public key: age1\n" + paperKey + "\n", paperKey},

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
 
@@ -63,15 +63,15 @@ func (o *outside) wantLogins(n *demo.Node, user, password string, want bool) {
 func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want bool) string {
 	o.t.Helper()
 	raw, err := net.Dial("tcp", n.ManageSieve)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	defer raw.Close()
-	o.must(raw.SetDeadline(time.Now().Add(patience)))
+	testkit.NoError(o.t, raw.SetDeadline(time.Now().Add(patience)))
 	_, err = io.WriteString(raw, "STARTTLS\r\n")
-	o.must(err)
+	testkit.NoError(o.t, err)
 	lines := bufio.NewReader(raw)
 	for answers := 0; answers < 2; { // the greeting, and that to STARTTLS
 		line, err := lines.ReadString('\n')
-		o.must(err)
+		testkit.NoError(o.t, err)
 		if strings.HasPrefix(line, "OK") {
 			answers++
 		}
@@ -79,9 +79,9 @@ func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want
 	conn := tls.Client(raw, &tls.Config{InsecureSkipVerify: true})
 	plain := base64.StdEncoding.EncodeToString([]byte("\x00" + user + "\x00" + password))
 	_, err = fmt.Fprintf(conn, "AUTHENTICATE \"PLAIN\" %q\r\nLOGOUT\r\n", plain)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	answer, err := io.ReadAll(conn)
-	o.must(err)
+	testkit.NoError(o.t, err)
 	if isRefused := strings.Contains(string(answer), "\nNO "); isRefused == want {
 		o.t.Errorf("ManageSieve with %+q, want success %t:\n%s", password, want, answer)
 	}
@@ -91,15 +91,15 @@ func (o *outside) wantManageSieveLogin(n *demo.Node, user, password string, want
 // TestMailLogins sets a password from a file in windows-1252, uses it in three spellings, and then
 // allows only app passwords.
 func TestMailLogins(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	n, user := d.Info.Nodes[0], "bo@altmail.example"
 	spellings := []string{"Bl\xe5b\xe4rssoppa-vid-sj\xf6n", "Blåbärssoppa-vid-sjön", "Bla\u030aba\u0308rssoppa-vid-sjo\u0308n"}
 	file := filepath.Join(t.TempDir(), "password")
-	o.must(os.WriteFile(file, []byte(spellings[0]+"\r\n"), 0o600))
+	testkit.NoError(t, os.WriteFile(file, []byte(spellings[0]+"\r\n"), 0o600))
 	o.ok("account", "add", user, "--password-file", file, "--config", n.Config)
 	for _, password := range spellings {
 		o.wantLogins(n, user, password, true)
@@ -119,11 +119,11 @@ func TestMailLogins(t *testing.T) {
 
 // TestLoginSettings changes the settings of [login] at a running node.
 func TestLoginSettings(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	n, account := d.Info.Nodes[0], d.Info.Account
 	wantSCRAM := func(want bool) {
 		for _, offer := range []string{

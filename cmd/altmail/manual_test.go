@@ -8,8 +8,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/manual"
 )
@@ -25,9 +25,7 @@ func TestManualIsComplete(t *testing.T) {
 	}
 	readPage := func(name string) string {
 		b, err := os.ReadFile(filepath.Join(dir, name))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return strings.ReplaceAll(string(b), `\-`, "-")
 	}
 	for _, verb := range kong.Must(&cli{}, kong.Name("altmail")).Model.Leaves(true) {
@@ -63,7 +61,7 @@ func TestReferences(t *testing.T) {
 		"../../docs/reference/settings.md":   manual.FormatSettingReference(),
 		"../../docs/reference/conditions.md": manual.FormatConditionReference(condition.ListKinds()),
 	} {
-		got := goldentest.Read(t, path, want)
+		got := testkit.ReadGolden(t, path, want)
 		if got != want {
 			t.Errorf("%s is stale; run go test ./cmd/altmail -run TestReferences -update", path)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin"
 )
@@ -90,9 +91,7 @@ func joinStrings(t *testing.T, source []byte) string {
 			return text.String()
 		case kind == token.STRING:
 			value, err := strconv.Unquote(literal)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			text.WriteString(value)
 			isInLine = true
 		case kind != token.ADD && isInLine:
@@ -130,9 +129,7 @@ func TestMentionedCommandsExist(t *testing.T) {
 		return nil
 	}
 	for _, folder := range []string{"cluster", "cmd/altmail", "deploy", "frontend", "mailstore"} {
-		if err := fs.WalkDir(tree, folder, checkFile); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, fs.WalkDir(tree, folder, checkFile))
 	}
 }
 

@@ -8,18 +8,18 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/node"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestMailNewerThanKeys recovers a node whose mail group has seen the lock of an account, and whose
 // directory has not. Neither that recovery nor a restore of such states may pass in silence (H27).
 func TestMailNewerThanKeys(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	n, account := d.Info.Nodes[0], d.Info.Account
 	o.ok("account", "add", "bo@altmail.example", "--invite", "--config", n.Config)
 	o.deliver(n, "bo@altmail.example", 300)
@@ -28,16 +28,16 @@ func TestMailNewerThanKeys(t *testing.T) {
 	earlier := o.copy(n)
 
 	d = o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	said, code := o.typed(d.Info.Account.Password, "account", "lock", account.Address, "--password-file", "-", "--config", n.Config)
 	if code != exit.Done {
 		t.Fatalf("lock: exit code %d: %s", code, said)
 	}
 	d.Stop()
 	// Only the log of the mail group keeps the later changes.
-	o.must(os.RemoveAll(node.GroupDir(n.DataDir, cluster.Directory)))
-	o.must(os.RemoveAll(filepath.Join(n.DataDir, "state")))
-	o.must(os.Rename(filepath.Join(earlier, "state"), filepath.Join(n.DataDir, "state")))
+	testkit.NoError(t, os.RemoveAll(node.GroupDir(n.DataDir, cluster.Directory)))
+	testkit.NoError(t, os.RemoveAll(filepath.Join(n.DataDir, "state")))
+	testkit.NoError(t, os.Rename(filepath.Join(earlier, "state"), filepath.Join(n.DataDir, "state")))
 
 	expectReport := func(want int, args ...string) {
 		t.Helper()
@@ -49,10 +49,10 @@ func TestMailNewerThanKeys(t *testing.T) {
 	expectReport(exit.Partly, "cluster", "recover", "--accept-risk=lose-mail", "--open", "--config", n.Config)
 
 	d = o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	o.pull(o.grant(d, "outside"))
 	n, err := o.demo("b").Configure("new")
-	o.must(err)
+	testkit.NoError(t, err)
 	restore := []string{"backup", "restore", "--config", n.Config, "--repo", o.repo, "--identity", o.id}
 	expectReport(exit.NotAllowed, restore...)
 	expectReport(exit.Partly, append(restore, "--accept-risk=lose-messages")...)

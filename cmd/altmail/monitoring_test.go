@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
@@ -20,32 +20,32 @@ func (o *outside) startEdited(d *demo.Cluster, edit func(*config.Config), names 
 	o.t.Helper()
 	for _, name := range names {
 		n, err := d.Configure(name)
-		o.must(err)
+		testkit.NoError(o.t, err)
 		c, err := config.Load(n.Config)
-		o.must(err)
+		testkit.NoError(o.t, err)
 		edit(c)
 		b := c.Encode()
-		o.must(os.WriteFile(n.Config, b, 0o600))
+		testkit.NoError(o.t, os.WriteFile(n.Config, b, 0o600))
 	}
-	o.must(d.Start(len(names)))
+	testkit.NoError(o.t, d.Start(len(names)))
 }
 
 // Every metric of the alert rules and the dashboard exists, and the age of backups is reported.
 func TestMonitoring(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
 	o.startEdited(d, func(c *config.Config) { c.Provider.BackupWithin = config.Duration(time.Nanosecond) }, "node1")
 	n := d.Info.Nodes[0]
 	r, err := http.Get("http://" + n.Admin + "/metrics")
-	o.must(err)
+	testkit.NoError(t, err)
 	defer r.Body.Close()
 	metrics, err := io.ReadAll(r.Body)
-	o.must(err)
+	testkit.NoError(t, err)
 	for _, file := range []string{"prometheus/alerts.yml", "grafana/dashboard.json"} {
 		b, err := os.ReadFile("../../deploy/" + file)
-		o.must(err)
+		testkit.NoError(t, err)
 		names := regexp.MustCompile(`\baltmail_\w+`).FindAllString(string(b), -1)
 		if len(names) < 10 || strings.HasSuffix(file, ".json") && !json.Valid(b) {
 			t.Errorf("%s is malformed", file)

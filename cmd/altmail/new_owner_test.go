@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
@@ -29,18 +29,18 @@ func (a afterShowAccount) ShowAccount(ctx context.Context, r *adminpb.ShowAccoun
 
 // If an address passes to another account during a load or an import, that account gets nothing.
 func TestNewOwnerDuringImport(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	owner, config := d.Info.Account.Address, configFlag{Config: d.Info.Nodes[0].Config}
 	const bo, raw = "bo@altmail.example", "Subject: private\r\n\r\ntext\r\n"
 	o.ok("account", "add", bo, "--invite", "--config", config.Config)
 	client, err := config.dial()
-	o.must(err)
+	testkit.NoError(t, err)
 	first, err := client.ShowAccount(t.Context(), &adminpb.ShowAccountRequest{Address: owner})
-	o.must(err)
+	testkit.NoError(t, err)
 	e := &env{ctx: t.Context(), stdout: io.Discard, stderr: io.Discard}
 
 	// expectRefusal runs a command for a new alias, which the command passes to bo by calling move.
@@ -88,8 +88,8 @@ func TestNewOwnerDuringImport(t *testing.T) {
 	})
 
 	dir := t.TempDir()
-	o.must(os.WriteFile(filepath.Join(dir, "old"), []byte("From a@x.example Sat Jan  3 01:05:34 1996\n"+raw), 0o600))
-	o.must(os.WriteFile(filepath.Join(dir, ".dovecot.sieve"), []byte("keep;"), 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(dir, "old"), []byte("From a@x.example Sat Jan  3 01:05:34 1996\n"+raw), 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(dir, ".dovecot.sieve"), []byte("keep;"), 0o600))
 	for name, c := range map[string]*accountImportCmd{
 		"mailfile":  {Mbox: filepath.Join(dir, "old"), AcceptRisk: []string{"mix-mail"}},
 		"filtering": {Sieve: dir},
@@ -102,7 +102,7 @@ func TestNewOwnerDuringImport(t *testing.T) {
 	}
 
 	second, err := client.ShowAccount(t.Context(), &adminpb.ShowAccountRequest{Address: bo})
-	o.must(err)
+	testkit.NoError(t, err)
 	if second.UsedMessages != 0 {
 		t.Errorf("the new owner has got %d messages", second.UsedMessages)
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -25,17 +26,11 @@ func TestOthersData(t *testing.T) {
 	const other = 65534
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
-	if err := os.Mkdir(data, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chown(data, other, other); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Mkdir(data, 0o700))
+	testkit.NoError(t, os.Chown(data, other, other))
 	conf := filepath.Join(dir, "altmail.toml")
 	text := fmt.Sprintf("name = 'n1'\ndata_dir = '%s'\n[key]\nfile = '%s/key'\n[cluster]\nadvertise = '127.0.0.1:1'\n", data, dir)
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(conf, []byte(text), 0o600))
 	for _, verb := range []string{"cluster init", "cluster recover --dry-run", "check", "serve"} {
 		ctx, end := context.WithTimeout(t.Context(), 10*time.Second) // stops a node that wrongly starts serving
 		var said bytes.Buffer
@@ -54,17 +49,11 @@ func TestOthersData(t *testing.T) {
 func TestDeadSocket(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "admin.sock")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	l.SetUnlinkOnClose(false)
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.Close())
 	a, err := adminclient.Dial(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, err = a.Stats(t.Context(), &adminpb.StatsRequest{})
 	if exit.Code(err) != exit.Unavailable || !strings.Contains(formatError(err), "the node is not running") {
 		t.Errorf("exit code %d, %v", exit.Code(err), err)
@@ -79,9 +68,7 @@ func TestPasswdFileBadUser(t *testing.T) {
 	// Cia's password has a control character. Disa's is in Latin-1, which is no fault.
 	lines := "anna:" + hash + "\nfax machine:" + hash + "\nbo@:" + hash + "\ncia:{PLAIN}sm\x01r\nbo:" + hash +
 		"\ndisa:{PLAIN}sm\xf6r\n"
-	if err := os.WriteFile(file, []byte(lines), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(file, []byte(lines), 0o600))
 	var said bytes.Buffer
 	c := accountImportPasswdCmd{File: file, Domain: "example.org", AcceptRisk: []string{riskPlain}}
 	users, bad, err := c.readFile(&env{ctx: t.Context(), stderr: &said})

@@ -20,7 +20,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
@@ -31,7 +31,7 @@ import (
 func (o *outside) kill(d *demo.Cluster, nodes ...*demo.Node) {
 	o.t.Helper()
 	for _, n := range nodes {
-		o.must(syscall.Kill(n.PID, syscall.SIGKILL))
+		testkit.NoError(o.t, syscall.Kill(n.PID, syscall.SIGKILL))
 		<-d.Done(n)
 	}
 }
@@ -73,11 +73,11 @@ func (o *outside) comeBack(nodes ...*demo.Node) {
 // TestRecover recovers a cluster that has lost two of three nodes, and then starts the lost nodes
 // again. A recovery shuts out the former nodes (H18).
 func TestRecover(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	acc := d.Info.Account
 	one, two, last := d.Info.Nodes[0], d.Info.Nodes[1], d.Info.Nodes[2]
 	for range 40 { // by the node that stays, so that it has all that was answered
@@ -99,7 +99,7 @@ func TestRecover(t *testing.T) {
 	}
 	o.kill(d, one, two)
 	other := filepath.Join(o.dir, "one.json")
-	o.must(os.WriteFile(other, []byte(o.ok("cluster", "recover", "--dry-run", "--json", "--config", one.Config)), 0o600))
+	testkit.NoError(t, os.WriteFile(other, []byte(o.ok("cluster", "recover", "--dry-run", "--json", "--config", one.Config)), 0o600))
 	if out, code := recover("yes\n", "--compare", other, "--accept-risk", "older-copy"); code != exit.NotAllowed || !strings.Contains(out, "nothing was changed") {
 		t.Errorf("not confirmed: exit code %d: %s", code, out)
 	} else {
@@ -118,18 +118,18 @@ func TestRecover(t *testing.T) {
 	r := &demo.Cluster{Context: d.Context, Stderr: d.Stderr, Exe: d.Exe, Dir: d.Dir}
 	r.Info.Nodes, r.Info.Account = []*demo.Node{last}, acc
 	t.Cleanup(r.Stop)
-	o.must(r.Serve(last))
-	o.must(r.WaitHealthy(1, patience))
+	testkit.NoError(t, r.Serve(last))
+	testkit.NoError(t, r.WaitHealthy(1, patience))
 	if out, code := o.typed("", "cluster", "status", "--config", last.Config); code != exit.Partly || !strings.Contains(out, "one copy of all mail") {
 		t.Errorf("status of the only node: exit code %d: %s", code, out)
 	}
 	closed, err := imapclient.DialTLS(last.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
-	o.must(err)
+	testkit.NoError(t, err)
 	var no *imap.Error
 	if err := closed.Login(acc.Address, acc.Password).Wait(); !errors.As(err, &no) || no.Code != imap.ResponseCodeUnavailable {
 		t.Errorf("a login before logins are opened: %v", err)
 	}
-	o.must(closed.Close())
+	testkit.NoError(t, closed.Close())
 	if out := o.ok("cluster", "open", "--dry-run", "--config", last.Config); out != "Accounts that may lack mail:\n  "+acc.Address+"\n" {
 		t.Errorf("accounts that may lack mail: %q", out)
 	}
@@ -145,15 +145,15 @@ func TestRecover(t *testing.T) {
 
 	for _, name := range []string{"new1", "new2"} {
 		n, err := r.Configure(name)
-		o.must(err)
+		testkit.NoError(t, err)
 		r.Info.Nodes = append(r.Info.Nodes, n)
 	}
-	o.must(r.AddNode(1, r.Info.Nodes[1]))
-	o.must(r.AddNode(2, r.Info.Nodes[2]))
-	o.must(r.WaitHealthy(3, 2*patience))
+	testkit.NoError(t, r.AddNode(1, r.Info.Nodes[1]))
+	testkit.NoError(t, r.AddNode(2, r.Info.Nodes[2]))
+	testkit.NoError(t, r.WaitHealthy(3, 2*patience))
 	for n, dir := range saved {
-		o.must(os.RemoveAll(n.DataDir))
-		o.must(os.Rename(dir, n.DataDir))
+		testkit.NoError(t, os.RemoveAll(n.DataDir))
+		testkit.NoError(t, os.Rename(dir, n.DataDir))
 	}
 	o.comeBack(one, two)
 
@@ -178,7 +178,7 @@ func TestRecover(t *testing.T) {
 func (o *outside) copy(n *demo.Node) string {
 	o.t.Helper()
 	dir := filepath.Join(o.t.TempDir(), "data")
-	o.must(filepath.WalkDir(n.DataDir, func(path string, e fs.DirEntry, err error) error {
+	testkit.NoError(o.t, filepath.WalkDir(n.DataDir, func(path string, e fs.DirEntry, err error) error {
 		to := filepath.Join(dir, strings.TrimPrefix(path, n.DataDir))
 		switch {
 		case err != nil:
@@ -205,10 +205,10 @@ func (o *outside) recoverCrashes(n *demo.Node) {
 	steps := []string{"applied 0", "applied 1", "applied", "adopted", "founded", ""}
 	for i, cut := range steps {
 		cfg, err := loadConfig(n.Config)
-		o.must(err)
+		testkit.NoError(o.t, err)
 		cfg.DataDir = o.copy(n)
 		d, err := server.OpenData(cfg, keySource(&env{}, cfg))
-		o.must(err)
+		testkit.NoError(o.t, err)
 		ring := d.Ring
 		r := &offline.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), AfterStep: func(step string) error {
 			if step == cut {
@@ -217,8 +217,8 @@ func (o *outside) recoverCrashes(n *demo.Node) {
 			return nil
 		}}
 		r.Plan, err = member.Refound(ring, r.Was.Cluster, cfg.Name, "127.0.0.1:1", r.Was.Groups, server.FeatureLevel)
-		o.must(err)
-		o.must(r.Plan.SavePlan(ring))
+		testkit.NoError(o.t, err)
+		testkit.NoError(o.t, r.Plan.SavePlan(ring))
 		want := r.Plan.Self.ID
 		if _, err := r.Run(); (cut != "") != errors.Is(err, errCut) {
 			o.t.Fatalf("cut off after %q: %v", cut, err)
@@ -234,7 +234,7 @@ func (o *outside) recoverCrashes(n *demo.Node) {
 		if local, ok, err := member.LoadLocal(ring); err != nil || !ok || local.Identity().Node != want {
 			o.t.Fatalf("cut off after %q: %v", cut, err)
 		}
-		o.must(d.Close())
+		testkit.NoError(o.t, d.Close())
 		sum, err := checkOffline(&env{ctx: o.t.Context()}, cfg, i == len(steps)-1)
 		if err != nil || len(sum.Problems) > 0 || sum.Messages != 40 {
 			o.t.Errorf("cut off after %q: %v, %v", cut, sum, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server"
 )
@@ -37,9 +38,7 @@ func TestReadReleases(t *testing.T) {
 		t.Errorf("this version has no test data; see docs/release.md: %v", err)
 	}
 	archives, err := filepath.Glob(filepath.Join(releasesDir, "*.zip"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	commands := listScriptCommands()
 	commands["samemail"] = cmdSameMail
 	for _, archive := range archives {
@@ -94,9 +93,7 @@ func unpackRelease(archive, dir string) error {
 func TestWriteRelease(t *testing.T) {
 	t.Parallel()
 	identity, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	commands := listScriptCommands()
 	commands["archive"] = cmdArchive
 	commands["expunge"] = cmdExpunge
@@ -139,9 +136,7 @@ func cmdArchive(ts *testscript.TestScript, _ bool, args []string) {
 
 func TestChangelogHasThisVersion(t *testing.T) {
 	changelog, err := os.ReadFile("../../CHANGELOG.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !strings.Contains(string(changelog), "\n## "+server.Release()+"\n") {
 		t.Errorf("CHANGELOG.md has no section for %s", server.Release())
 	}

@@ -8,18 +8,18 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestRestoreAsksForReview checks that a restore names each right that it may have brought back,
 // with a command that ends it (H27), and that it pauses erasure (H25).
 func TestRestoreAsksForReview(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	owner, config := d.Info.Account.Address, d.Info.Nodes[0].Config
 	const bo = "bo@altmail.example"
 	for _, args := range [][]string{
@@ -51,14 +51,14 @@ func TestRestoreAsksForReview(t *testing.T) {
 
 	d = o.demo("b")
 	n, err := d.Configure("new")
-	o.must(err)
+	testkit.NoError(t, err)
 	d.Info.Nodes = append(d.Info.Nodes, n)
 	restored, code := o.typed("", "backup", "restore", "--config", n.Config, "--repo", o.repo, "--identity", o.id)
 	if code != exit.Done {
 		t.Fatalf("restore: exit code %d: %s", code, restored)
 	}
-	o.must(d.AddNode(0, n))
-	o.must(d.WaitHealthy(1, patience))
+	testkit.NoError(t, d.AddNode(0, n))
+	testkit.NoError(t, d.WaitHealthy(1, patience))
 	status, statusCode := o.typed("", "cluster", "status", "--config", n.Config)
 	if statusCode != exit.Partly || !strings.HasPrefix(status, "Mail is served only IN PART: logins are closed.") ||
 		!strings.Contains(status, "altmail cluster open [logins_closed]") {
@@ -87,7 +87,7 @@ func TestRestoreAsksForReview(t *testing.T) {
 	rights := o.ok("cluster", "open", "--dry-run", "--config", n.Config)
 	for _, m := range regexp.MustCompile(`(?m)^ +altmail (.*)`).FindAllStringSubmatch(rights, -1) {
 		exe, err := filepath.Abs(o.exe)
-		o.must(err)
+		testkit.NoError(t, err)
 		out, err := exec.Command("sh", "-c", `"$0" `+m[1]+` --config "$1"`, exe, n.Config).CombinedOutput()
 		if err != nil {
 			t.Errorf("%s: %v: %s", m[1], err, out)

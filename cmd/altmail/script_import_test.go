@@ -17,7 +17,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/cluster/host/ports"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
@@ -198,7 +198,7 @@ func cmdHolds(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Check(err)
 		return int(account.UsedMessages)
 	}
-	if !waittest.Poll(patience, 5*time.Millisecond, func() bool { return countMessages() >= want }) {
+	if !testkit.Poll(patience, 5*time.Millisecond, func() bool { return countMessages() >= want }) {
 		ts.Fatalf("%s does not get %d messages", args[1], want)
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 
@@ -53,7 +53,7 @@ func cmdCertificate(ts *testscript.TestScript, neg bool, args []string) {
 	days, err := strconv.Atoi(args[2])
 	ts.Check(err)
 	leaf := &x509.Certificate{Subject: pkix.Name{CommonName: args[1]}, DNSNames: args[1:2], NotBefore: time.Now().AddDate(0, -3, 0), NotAfter: time.Now().AddDate(0, 0, days)}
-	c := certtest.Issue(leaf, nil)
+	c := testkit.IssueCertificate(leaf, nil)
 	key, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
 	ts.Check(err)
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]+".crt"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate[0]}), 0o600))

@@ -17,8 +17,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/cluster/host/ports"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -89,7 +88,7 @@ func checkCondition(name string) (bool, error) {
 	if name != "slow" {
 		return false, fmt.Errorf("unknown condition %q", name)
 	}
-	return slowtest.IsEnabled(), nil
+	return testkit.AreSlowTestsOn(), nil
 }
 
 // cmdCapture sets a variable to the first group of a pattern in the last standard output.
@@ -157,7 +156,7 @@ func cmdAwaitFile(ts *testscript.TestScript, neg bool, args []string) {
 
 // poll asks until the answer is yes or patience ends.
 func poll(ts *testscript.TestScript, ask func() bool, fail func()) {
-	if !waittest.Poll(patience, 50*time.Millisecond, ask) {
+	if !testkit.Poll(patience, 50*time.Millisecond, ask) {
 		fail()
 	}
 }

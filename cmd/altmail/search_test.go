@@ -17,7 +17,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/cluster/group"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 )
 
@@ -88,20 +88,20 @@ func (o *outside) checkSearch(n *demo.Node, a demo.Account) int {
 	c := o.imap(n, a)
 	defer c.Close()
 	_, err := c.Select("INBOX", &imap.SelectOptions{ReadOnly: true}).Wait()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	subject := []imap.SearchCriteriaHeaderField{{Key: "Subject", Value: text}}
 	want, err := c.UIDSearch(&imap.SearchCriteria{Header: subject}, nil).Wait()
-	o.must(err)
+	testkit.NoError(o.t, err)
 
 	before, err := readMetric(n, "altmail_search_queries_total")
-	o.must(err)
+	testkit.NoError(o.t, err)
 	got, err := c.UIDSearch(&imap.SearchCriteria{Text: []string{text}}, nil).Wait()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	if len(got.AllUIDs()) == 0 || !slices.Equal(got.AllUIDs(), want.AllUIDs()) {
 		o.t.Errorf("%s finds %v, want %v", n.Name, got.All, want.All)
 	}
 	after, err := readMetric(n, "altmail_search_queries_total")
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return after - before
 }
 
@@ -119,7 +119,7 @@ func (o *outside) checkIndex(n *demo.Node, a demo.Account, messages int) {
 func (o *outside) countSnapshots(n *demo.Node) int {
 	o.t.Helper()
 	log, err := os.ReadFile(filepath.Join(filepath.Dir(n.Config), "log"))
-	o.must(err)
+	testkit.NoError(o.t, err)
 	return bytes.Count(log, []byte("alarm="+group.AlarmInstalled))
 }
 
@@ -129,21 +129,21 @@ func (o *outside) expungeInbox(n *demo.Node, a demo.Account) {
 	c := o.imap(n, a)
 	defer c.Close()
 	_, err := c.Select("INBOX", nil).Wait()
-	o.must(err)
+	testkit.NoError(o.t, err)
 	deleted := &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}
-	o.must(c.Store(imap.SeqSet{{Start: 1, Stop: 0}}, deleted, nil).Close())
-	o.must(c.Expunge().Close())
+	testkit.NoError(o.t, c.Store(imap.SeqSet{{Start: 1, Stop: 0}}, deleted, nil).Close())
+	testkit.NoError(o.t, c.Expunge().Close())
 }
 
 // TestAllNodesIndex: one search makes all nodes index the account, also one that was down, has lost
 // its index, catches up by a snapshot or joins later. All of them remove the index when the account
 // is locked, and erase deleted mail from it.
 func TestAllNodesIndex(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	acc := d.Info.Account
 	first, second, late := d.Info.Nodes[0], d.Info.Nodes[1], d.Info.Nodes[2]
 	// With these settings, a log has at most about 128 entries, and a sweep is due every few seconds.
@@ -151,8 +151,8 @@ func TestAllNodesIndex(t *testing.T) {
 	const early, missed = 70, 150
 	startLate := func() {
 		t.Helper()
-		o.must(d.Serve(late))
-		o.must(d.WaitHealthy(3, 2*patience))
+		testkit.NoError(t, d.Serve(late))
+		testkit.NoError(t, d.WaitHealthy(3, 2*patience))
 	}
 	for range early {
 		o.deliver(first, acc.Address, 500)
@@ -167,7 +167,7 @@ func TestAllNodesIndex(t *testing.T) {
 	o.checkIndex(late, acc, early)
 
 	stopNode(t, d, late)
-	o.must(os.RemoveAll(filepath.Join(late.DataDir, "search")))
+	testkit.NoError(t, os.RemoveAll(filepath.Join(late.DataDir, "search")))
 	startLate()
 	o.checkIndex(late, acc, early)
 
@@ -186,16 +186,16 @@ func TestAllNodesIndex(t *testing.T) {
 	}
 
 	joined, err := d.Configure("joined")
-	o.must(err)
+	testkit.NoError(t, err)
 	d.Info.Nodes = append(d.Info.Nodes, joined)
-	o.must(d.AddNode(3, joined))
-	o.must(d.WaitHealthy(4, 2*patience))
+	testkit.NoError(t, d.AddNode(3, joined))
+	testkit.NoError(t, d.WaitHealthy(4, 2*patience))
 	o.kill(d, first)
 	o.checkIndex(joined, acc, early+missed)
 
 	survivors := d.Info.Nodes[1:]
 	password := filepath.Join(o.dir, "password")
-	o.must(os.WriteFile(password, []byte(acc.Password+"\n"), 0o600))
+	testkit.NoError(t, os.WriteFile(password, []byte(acc.Password+"\n"), 0o600))
 	o.ok("account", "lock", acc.Address, "--password-file", password, "--config", second.Config)
 	for _, n := range survivors {
 		o.awaitNoIndex(n)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -35,11 +35,11 @@ func (o *outside) hasScript(d *demo.Cluster, name, want string) {
 
 // The restore of one account brings its scripts back and replaces none.
 func TestRestoreScripts(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	o.putScript(d, "main", "keep;")
 	o.pull(o.grant(d, "outside"))
 	o.putScript(d, "main", "stop;")
@@ -51,11 +51,11 @@ func TestRestoreScripts(t *testing.T) {
 // A script that the account no longer has may be a thief's, so it comes back inactive, and under
 // a name that no script includes.
 func TestRestoreActivatesNoScript(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.Start(1))
+	testkit.NoError(t, d.Start(1))
 	address, config := d.Info.Account.Address, d.Info.Nodes[0].Config
 	o.putScript(d, "thief", "discard;")
 	o.pull(o.grant(d, "outside"))

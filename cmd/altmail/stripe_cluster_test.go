@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/customer"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
@@ -28,12 +28,12 @@ type shop struct {
 // TestStripeInCluster plays Stripe and its customers against real nodes. At the end it searches all that
 // the nodes have stored for the payer's name.
 func TestStripeInCluster(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
 	d.SignUp = true
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	s := &shop{outside: o, cluster: d, nodes: d.Info.Nodes}
 	o.ok("plan", "set", "large", "--stripe-price", "price_large", "--config", s.nodes[0].Config)
 	credential := o.grant(d, "outside")
@@ -205,7 +205,7 @@ func (s *shop) sendEveryOrder() {
 		orders = append(orders, order, order) // one for each API version
 	}
 	all := make([]subscriber, len(orders)+simultaneous)
-	s.must(runInParallel(len(all), 3, func(i int) (err error) {
+	testkit.NoError(s.t, runInParallel(len(all), 3, func(i int) (err error) {
 		all[i], err = s.addSubscriber(i, orders[i%len(orders)])
 		return err
 	}))
@@ -213,7 +213,7 @@ func (s *shop) sendEveryOrder() {
 		s.sendRound(all[:len(orders)], round)
 	}
 	for _, c := range all[len(orders):] {
-		s.must(runInParallel(len(c.events), len(c.events), func(i int) error { return s.deliverEvent(i, c.events[i]) }))
+		testkit.NoError(s.t, runInParallel(len(c.events), len(c.events), func(i int) error { return s.deliverEvent(i, c.events[i]) }))
 	}
 	s.checkSubscribers("after each event", all)
 
@@ -222,7 +222,7 @@ func (s *shop) sendEveryOrder() {
 		s.t.Errorf("an event without a majority: %v", err)
 	}
 	s.restartNodes(s.nodes[1:]...)
-	s.must(runInParallel(len(all), 4, func(i int) error {
+	testkit.NoError(s.t, runInParallel(len(all), 4, func(i int) error {
 		return errors.Join(s.deliverEvent(i, all[i].events[1]), s.deliverEvent(i+1, all[i].events[0]))
 	}))
 	s.checkSubscribers("after late copies", all)
@@ -251,21 +251,21 @@ func (s *shop) sendRound(all []subscriber, round int) {
 		result <- err
 	}
 	s.kill(s.cluster, victim)
-	s.must(<-result)
+	testkit.NoError(s.t, <-result)
 	s.restartNodes(victim)
 }
 
 func (s *shop) restartNodes(nodes ...*demo.Node) {
 	for _, n := range nodes {
-		s.must(s.cluster.Serve(n))
+		testkit.NoError(s.t, s.cluster.Serve(n))
 	}
-	s.must(s.cluster.WaitHealthy(len(s.nodes), 2*patience))
+	testkit.NoError(s.t, s.cluster.WaitHealthy(len(s.nodes), 2*patience))
 }
 
 // findDirectoryLeader returns an index of nodes.
 func (s *shop) findDirectoryLeader() int {
 	leader := -1
-	s.must(s.retryUntilDone(func() error {
+	testkit.NoError(s.t, s.retryUntilDone(func() error {
 		var status struct {
 			Nodes  []struct{ ID, Name string }
 			Groups []struct{ Leader string }
@@ -294,7 +294,7 @@ func (s *shop) checkSubscribers(when string, all []subscriber) {
 				billedAccount
 			}
 		}
-		s.must(json.Unmarshal([]byte(s.ok("account", "list", "--json", "--config", n.Config)), &list))
+		testkit.NoError(s.t, json.Unmarshal([]byte(s.ok("account", "list", "--json", "--config", n.Config)), &list))
 		got := map[string]billedAccount{}
 		for _, a := range list.Accounts {
 			got[a.Addresses[0]] = a.billedAccount
@@ -305,7 +305,7 @@ func (s *shop) checkSubscribers(when string, all []subscriber) {
 			}
 		}
 	}
-	s.must(s.retryUntilDone(func() error {
+	testkit.NoError(s.t, s.retryUntilDone(func() error {
 		status := s.ok("billing", "status", "--config", s.nodes[0].Config)
 		if !strings.Contains(status, "no payment needs you") {
 			return fmt.Errorf("%s, the status is:\n%s", when, status)

@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
@@ -56,14 +57,14 @@ func (s *shop) checkPayerIsNowhere(credential string) {
 	s.ok(pull...)
 
 	shown := filepath.Join(s.dir, "shown")
-	s.must(os.Mkdir(shown, 0o700))
+	testkit.NoError(s.t, os.Mkdir(shown, 0o700))
 	for _, address := range []string{"prepayer@altmail.example", s.cluster.Info.Account.Address} {
 		s.ok("account", "export", address, "--out", filepath.Join(shown, address), "--config", config)
 	}
 	s.searchForPayer(shown, mailedCharge)
 	for _, noun := range [][]string{{"audit", "list"}, {"billing", "status"}, {"account", "list"}} {
 		out := s.ok(append(noun, "--json", "--config", config)...)
-		s.must(os.WriteFile(filepath.Join(shown, noun[0]), []byte(out), 0o600))
+		testkit.NoError(s.t, os.WriteFile(filepath.Join(shown, noun[0]), []byte(out), 0o600))
 	}
 	s.searchForPayer(shown, bookedSession, waitingCustomer)
 
@@ -79,7 +80,7 @@ func (s *shop) checkPayerIsNowhere(credential string) {
 	}
 
 	restored, err := s.demo("restored").Configure("restored")
-	s.must(err)
+	testkit.NoError(s.t, err)
 	s.ok("backup", "restore", "--config", restored.Config, "--repo", s.repo, "--identity", s.id)
 	d := s.decryptState(restored)
 	d.searchAndReset("backup-state")
@@ -90,7 +91,7 @@ func (s *shop) checkPayerIsNowhere(credential string) {
 // sendPayerEvents sends events that are applied, wait, are mailed, unreadable, of no use, or refused.
 func (s *shop) sendPayerEvents() {
 	reference, err := s.signUpAt(s.nodes[0], 40, "prepayer")
-	s.must(err)
+	testkit.NoError(s.t, err)
 	now := time.Now()
 	prepayer := stripetest.Customer{Reference: reference}
 	prepaid := stripetest.Session{ID: bookedSession, PaymentLink: "plink_demo", PaymentIntent: bookedIntent}
@@ -120,7 +121,7 @@ func (s *shop) sendPayerEvents() {
 		replace(unknown.PayInvoice(invoice), `"invoice.paid"`, `"Hildegard.Zahlerin"`),
 		replace(unknown.PayInvoice(invoice), `"invoice.paid"`, `"customer.updated"`),
 	} {
-		s.must(s.deliverEvent(i, event))
+		testkit.NoError(s.t, s.deliverEvent(i, event))
 	}
 
 	secret := s.cluster.Info.StripeSecret
@@ -152,7 +153,7 @@ func (s *shop) searchForPayer(dir string, controls ...string) {
 		needles = append(needles, faults.Needle{What: text, Bytes: []byte(text)})
 	}
 	found, read, err := faults.Scan(dir, needles)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	if read == 0 {
 		s.t.Errorf("%s is empty", dir)
 	}
@@ -181,8 +182,8 @@ type decrypter struct {
 func (d *decrypter) searchAndReset(name string) {
 	d.t.Helper()
 	dir := filepath.Join(d.dir, name)
-	d.must(os.Mkdir(dir, 0o700))
-	d.must(os.WriteFile(filepath.Join(dir, "plaintext"), d.plain, 0o600))
+	testkit.NoError(d.t, os.Mkdir(dir, 0o700))
+	testkit.NoError(d.t, os.WriteFile(filepath.Join(dir, "plaintext"), d.plain, 0o600))
 	d.plain = nil
 	d.searchForPayer(dir, waitingCustomer, bookedIntent, "stripe checkout "+bookedSession)
 }
@@ -193,31 +194,31 @@ func (s *shop) decryptState(n *demo.Node) *decrypter {
 	s.t.Cleanup(d.ring.Close)
 	files := cryptfs.New(vfs.Default, d.ring.Files())
 	db, err := machine.Open(files, filepath.Join(n.DataDir, "state"), machine.Options{})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	rows, err := machine.Pebble(db).NewIter(nil)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	for rows.First(); rows.Valid(); rows.Next() {
 		d.plain = append(append(d.plain, rows.Key()...), rows.Value()...)
 	}
-	s.must(rows.Close())
+	testkit.NoError(s.t, rows.Close())
 	m, err := directory.Open(db)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	r := m.Read()
 	d.decryptDirectory(r)
-	s.must(r.Close())
-	s.must(m.Close())
-	s.must(db.Close())
+	testkit.NoError(s.t, r.Close())
+	testkit.NoError(s.t, m.Close())
+	testkit.NoError(s.t, db.Close())
 	return d
 }
 
 func (d *decrypter) decryptDirectory(r *directory.Reader) {
-	d.must(r.ClusterRecords("", func(row *directory.RecordRow) error {
+	testkit.NoError(d.t, r.ClusterRecords("", func(row *directory.RecordRow) error {
 		d.decryptRecord(row.Name, row.Value)
 		return nil
 	}))
-	d.must(r.Accounts(func(row *directory.AccountRow) error {
+	testkit.NoError(d.t, r.Accounts(func(row *directory.AccountRow) error {
 		keys, err := d.ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
-		d.must(err)
+		testkit.NoError(d.t, err)
 		d.accounts = append(d.accounts, keys)
 		records, err := r.Records(row.ID, "")
 		for _, record := range records {
@@ -225,8 +226,8 @@ func (d *decrypter) decryptDirectory(r *directory.Reader) {
 		}
 		return err
 	}))
-	d.must(r.Audit(0, func(row *directory.AuditRow, err error) error {
-		d.must(err)
+	testkit.NoError(d.t, r.Audit(0, func(row *directory.AuditRow, err error) error {
+		testkit.NoError(d.t, err)
 		d.decryptAudit(row.Node[:], row.Sealed)
 		return nil
 	}))
@@ -263,17 +264,17 @@ func (d *decrypter) decryptAudit(nodeID, sealed []byte) {
 		return
 	}
 	key, err := d.ring.AuditKey()
-	d.must(err)
+	testkit.NoError(d.t, err)
 	plain, err := key.Open(nodeID, sealed)
-	d.must(err)
+	testkit.NoError(d.t, err)
 	d.plain = append(d.plain, plain...)
 }
 
 func (d *decrypter) decryptCommand(encoded []byte) {
 	d.plain = append(d.plain, encoded...)
 	c, err := command.Decode(encoded)
-	d.must(err)
-	d.must(protorange.Range(c.ProtoReflect(), func(path protopath.Values) error {
+	testkit.NoError(d.t, err)
+	testkit.NoError(d.t, protorange.Range(c.ProtoReflect(), func(path protopath.Values) error {
 		message, ok := path.Index(-1).Value.Interface().(protoreflect.Message)
 		if !ok {
 			return nil
@@ -281,7 +282,7 @@ func (d *decrypter) decryptCommand(encoded []byte) {
 		switch m := message.Interface().(type) {
 		case *commandpb.AddAccount: // the loser of a race for a name has no row
 			keys, err := d.ring.UnwrapAccount(m.Id, m.WrappedKeys)
-			d.must(err)
+			testkit.NoError(d.t, err)
 			d.accounts = append(d.accounts, keys)
 		case *commandpb.PutClusterRecord:
 			d.decryptRecord(m.Name, m.Value)
@@ -297,10 +298,10 @@ func (d *decrypter) decryptCommand(encoded []byte) {
 // decryptRaftLogs adds all entries of all groups.
 func (d *decrypter) decryptRaftLogs(n *demo.Node) {
 	local, _, err := member.LoadLocal(d.ring)
-	d.must(err)
+	testkit.NoError(d.t, err)
 	fail := func(err error) { d.t.Error(err) }
 	j, err := journal.Open(vfs.Default, node.JournalDir(n.DataDir), journal.Options{Fatal: fail})
-	d.must(err)
+	testkit.NoError(d.t, err)
 	for _, g := range local.Identity().Groups {
 		store, err := logstore.Open(logstore.Options{
 			Dir:     node.GroupDir(n.DataDir, g),
@@ -310,19 +311,19 @@ func (d *decrypter) decryptRaftLogs(n *demo.Node) {
 			Journal: j,
 			OnError: fail,
 		})
-		d.must(err)
+		testkit.NoError(d.t, err)
 		first, err := store.FirstIndex()
-		d.must(err)
+		testkit.NoError(d.t, err)
 		last, err := store.LastIndex()
-		d.must(err)
+		testkit.NoError(d.t, err)
 		for i := first; i <= last; i++ {
 			var entry raft.Log
-			d.must(store.GetLog(i, &entry))
+			testkit.NoError(d.t, store.GetLog(i, &entry))
 			d.decryptRaftEntry(&entry)
 		}
-		d.must(store.Close())
+		testkit.NoError(d.t, store.Close())
 	}
-	d.must(j.Close())
+	testkit.NoError(d.t, j.Close())
 }
 
 // decryptRaftEntry follows the format of an entry in docs/formats/cluster.md.
@@ -340,14 +341,14 @@ func (d *decrypter) decryptRaftEntry(entry *raft.Log) {
 func (d *decrypter) decryptBackup() {
 	ctx := d.t.Context()
 	text, err := os.ReadFile(d.id)
-	d.must(err)
+	testkit.NoError(d.t, err)
 	identities, err := age.ParseIdentities(bytes.NewReader(text))
-	d.must(err)
+	testkit.NoError(d.t, err)
 	r, err := repo.Open(ctx, repo.NewDir(vfs.Default, d.repo))
-	d.must(err)
+	testkit.NoError(d.t, err)
 	read := func(id repo.ID) []byte {
 		sealed, err := r.Get(ctx, repo.KindSealed, id)
-		d.must(err)
+		testkit.NoError(d.t, err)
 		return sealed
 	}
 	snapshots, damaged, err := r.Snapshots(ctx)
@@ -356,18 +357,18 @@ func (d *decrypter) decryptBackup() {
 	}
 	for _, listed := range snapshots {
 		snapshot, err := r.Find(ctx, listed.Short())
-		d.must(err)
+		testkit.NoError(d.t, err)
 		opener, err := wire.NewOpener(identities, read(snapshot.Core.Head))
-		d.must(err)
+		testkit.NoError(d.t, err)
 		for i, g := range snapshot.Core.Groups {
 			for _, id := range repo.IDs(snapshot.Parts[i].Chunks) {
 				rows, err := opener.Chunk(g.Group, id, read(id))
-				d.must(err)
+				testkit.NoError(d.t, err)
 				d.plain = append(d.plain, rows...)
 			}
 			for _, id := range repo.IDs(snapshot.Parts[i].Log) {
 				entries, err := opener.Log(g.Group, id, read(id))
-				d.must(err)
+				testkit.NoError(d.t, err)
 				d.decryptEntries(entries)
 			}
 		}

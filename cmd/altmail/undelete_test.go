@@ -12,18 +12,18 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestUndelete deletes mail at one node and brings it back at another, while a client waits at
 // the third.
 func TestUndelete(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	o.must(d.Start(3))
+	testkit.NoError(t, d.Start(3))
 	nodes, acc := d.Info.Nodes, d.Info.Account
 	command := func(verb string, args ...string) []string {
 		return slices.Concat(strings.Fields("account "+verb), []string{acc.Address, "--config", nodes[1].Config}, args)
@@ -48,14 +48,14 @@ func TestUndelete(t *testing.T) {
 	}
 	c := o.imap(nodes[0], acc)
 	defer c.Close()
-	o.must(c.Create("Lists/Go", nil).Wait())
+	testkit.NoError(t, c.Create("Lists/Go", nil).Wait())
 	_, err := c.Select("INBOX", nil).Wait()
-	o.must(err)
+	testkit.NoError(t, err)
 	_, err = c.Move(imap.UIDSetNum(3), "Lists/Go").Wait()
-	o.must(err)
-	o.must(c.Delete("Lists/Go").Wait())
-	o.must(c.Store(imap.UIDSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted, imap.FlagFlagged}}, nil).Close())
-	o.must(c.UnselectAndExpunge().Wait())
+	testkit.NoError(t, err)
+	testkit.NoError(t, c.Delete("Lists/Go").Wait())
+	testkit.NoError(t, c.Store(imap.UIDSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted, imap.FlagFlagged}}, nil).Close())
+	testkit.NoError(t, c.UnselectAndExpunge().Wait())
 	prints("INBOX messages 1", command("deleted list"))
 	prints("Lists/Go mailbox 1", command("deleted list"))
 	prints("undelete 3d; 2 messages hidden", command("show"))
@@ -76,29 +76,29 @@ func TestUndelete(t *testing.T) {
 			}
 		},
 	}})
-	o.must(err)
+	testkit.NoError(t, err)
 	defer waiting.Close()
-	o.must(waiting.Login(acc.Address, acc.Password).Wait())
+	testkit.NoError(t, waiting.Login(acc.Address, acc.Password).Wait())
 	_, err = waiting.Select("INBOX", nil).Wait()
-	o.must(err)
+	testkit.NoError(t, err)
 	search := func() string {
 		found, err := waiting.UIDSearch(&imap.SearchCriteria{Text: []string{"message 1"}, Flag: []imap.Flag{imap.FlagFlagged}, NotFlag: []imap.Flag{imap.FlagDeleted}}, nil).Wait()
-		o.must(err)
+		testkit.NoError(t, err)
 		return found.All.String()
 	}
 	if got := search(); got != "" {
 		t.Errorf("a search finds hidden mail: %s", got)
 	}
 	idle, err := waiting.Idle()
-	o.must(err)
+	testkit.NoError(t, err)
 	prints("restored 2 messages and 1 mailbox", command("undelete", "--since", "1h"))
 	select {
 	case <-exists:
 	case <-time.After(patience):
 		t.Fatal("IDLE reports nothing")
 	}
-	o.must(idle.Close())
-	o.must(idle.Wait())
+	testkit.NoError(t, idle.Close())
+	testkit.NoError(t, idle.Wait())
 	if got := search(); got != "4" {
 		t.Errorf("a search finds %q, want the new UID 4", got)
 	}
@@ -109,7 +109,7 @@ func TestUndelete(t *testing.T) {
 		t.Errorf("the second time: %+v, %v", again, err)
 	}
 
-	o.must(c.Delete("Lists/Go").Wait())
+	testkit.NoError(t, c.Delete("Lists/Go").Wait())
 	prints("no deleted mail is left", command("deleted purge"))
 	prints("restored 0 messages and 0 mailboxes", command("undelete", "--mailbox", "Lists"))
 	o.ok(command("set", "--undelete", "plan")...)

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -16,9 +15,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-)
 
-var update = flag.Bool("update", false, "rewrite golden files")
+	"altmail.se/altmail/cluster/testkit"
+)
 
 // ring is a Keys for tests.
 type ring struct {
@@ -42,26 +41,9 @@ func (r *ring) FileKeyAt(e uint32) (*[32]byte, error) {
 
 const cat = vfs.WriteCategoryUnspecified
 
-func must[T any](t testing.TB) func(T, error) T {
-	return func(v T, err error) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
-func noErr(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func writeFile(t testing.TB, fs vfs.FS, name string, parts ...[]byte) {
 	t.Helper()
-	f := must[vfs.File](t)(fs.Create(name, cat))
+	f := testkit.Must(fs.Create(name, cat))
 	for _, p := range parts {
 		keep := bytes.Clone(p)
 		n, err := f.Write(p)
@@ -74,15 +56,15 @@ func writeFile(t testing.TB, fs vfs.FS, name string, parts ...[]byte) {
 			t.Fatal("Write changed the caller's slice")
 		}
 	}
-	noErr(t, f.Sync())
-	noErr(t, f.Close())
+	testkit.NoError(t, f.Sync())
+	testkit.NoError(t, f.Close())
 }
 
 func readFile(t testing.TB, fs vfs.FS, name string) []byte {
 	t.Helper()
-	f := must[vfs.File](t)(fs.Open(name))
+	f := testkit.Must(fs.Open(name))
 	defer f.Close()
-	return must[[]byte](t)(io.ReadAll(f))
+	return testkit.Must(io.ReadAll(f))
 }
 
 // TestTwin compares reads at random places of randomly written files with the
@@ -112,15 +94,15 @@ func TestTwin(t *testing.T) {
 				if got := readFile(t, fs, name); !bytes.Equal(got, twin) {
 					t.Fatalf("file %d: read %d bytes, want %d", i, len(got), len(twin))
 				}
-				if size := must[vfs.FileInfo](t)(fs.Stat(name)).Size(); size != int64(len(twin)) {
+				if size := testkit.Must(fs.Stat(name)).Size(); size != int64(len(twin)) {
 					t.Fatalf("Stat says %d bytes, want %d", size, len(twin))
 				}
-				below := must[vfs.FileInfo](t)(tc.under.Stat(name)).Size()
+				below := testkit.Must(tc.under.Stat(name)).Size()
 				if want := int64(len(twin)); (want > 0 && below != want+HeaderSize) || (want == 0 && below != 0) {
 					t.Fatalf("%d bytes are %d below", want, below)
 				}
-				f := must[vfs.File](t)(fs.Open(name, vfs.RandomReadsOption))
-				if size := must[vfs.FileInfo](t)(f.Stat()).Size(); size != int64(len(twin)) {
+				f := testkit.Must(fs.Open(name, vfs.RandomReadsOption))
+				if size := testkit.Must(f.Stat()).Size(); size != int64(len(twin)) {
 					t.Fatalf("File.Stat says %d bytes, want %d", size, len(twin))
 				}
 				for range 50 {
@@ -138,7 +120,7 @@ func TestTwin(t *testing.T) {
 						t.Fatalf("ReadAt(%d, %d) differs", len(p), off)
 					}
 				}
-				noErr(t, f.Close())
+				testkit.NoError(t, f.Close())
 			}
 		})
 	}
@@ -147,24 +129,24 @@ func TestTwin(t *testing.T) {
 // TestOpenForWritingReads: the handle that writes can also read what it wrote.
 func TestOpenForWritingReads(t *testing.T) {
 	fs := New(vfs.Default, &ring{current: 1})
-	f := must[vfs.File](t)(fs.Create(filepath.Join(t.TempDir(), "f"), cat))
+	f := testkit.Must(fs.Create(filepath.Join(t.TempDir(), "f"), cat))
 	defer f.Close()
 	if _, err := f.ReadAt(make([]byte, 1), 0); !errors.Is(err, io.EOF) {
 		t.Fatalf("read of an empty file: %v", err)
 	}
 	for i := range 5 {
-		must[int](t)(fmt.Fprintf(f, "part %d.", i))
+		testkit.Must(fmt.Fprintf(f, "part %d.", i))
 		got := make([]byte, 7)
-		must[int](t)(io.ReadFull(f, got))
+		testkit.Must(io.ReadFull(f, got))
 		if string(got) != fmt.Sprintf("part %d.", i) {
 			t.Fatalf("read %q", got)
 		}
 	}
-	noErr(t, f.Preallocate(0, 4096))
-	noErr(t, f.Preallocate(4096, 4096))
-	must[bool](t)(f.SyncTo(10))
+	testkit.NoError(t, f.Preallocate(0, 4096))
+	testkit.NoError(t, f.Preallocate(4096, 4096))
+	testkit.Must(f.SyncTo(10))
 	_ = f.Prefetch(0, 10) // advice; Pebble's own returns errno 0 as an error
-	if size := must[vfs.FileInfo](t)(f.Stat()).Size(); size != 35 {
+	if size := testkit.Must(f.Stat()).Size(); size != 35 {
 		t.Fatalf("size %d", size)
 	}
 }
@@ -176,12 +158,12 @@ func TestRefusals(t *testing.T) {
 	if _, err := fs.OpenReadWrite("old", cat); !errors.Is(err, ErrRewrite) {
 		t.Errorf("OpenReadWrite: %v", err)
 	}
-	r := must[vfs.File](t)(fs.Open("old"))
+	r := testkit.Must(fs.Open("old"))
 	defer r.Close()
 	if _, err := r.Write([]byte("x")); !errors.Is(err, ErrRewrite) {
 		t.Errorf("Write to a file opened for reading: %v", err)
 	}
-	w := must[vfs.File](t)(fs.Create("new", cat))
+	w := testkit.Must(fs.Create("new", cat))
 	defer w.Close()
 	if _, err := w.WriteAt([]byte("x"), 0); !errors.Is(err, ErrRewrite) {
 		t.Errorf("WriteAt: %v", err)
@@ -201,12 +183,12 @@ func TestReuseTakesNewKey(t *testing.T) {
 	plain := bytes.Repeat([]byte("recycled write-ahead log "), 400)
 	writeFile(t, fs, "000001.log", plain)
 	old := readFile(t, under, "000001.log")
-	f := must[vfs.File](t)(fs.ReuseForWrite("000001.log", "000002.log", cat))
-	if size := must[vfs.FileInfo](t)(f.Stat()).Size(); size != 0 {
+	f := testkit.Must(fs.ReuseForWrite("000001.log", "000002.log", cat))
+	if size := testkit.Must(f.Stat()).Size(); size != 0 {
 		t.Fatalf("reused file has %d bytes", size)
 	}
-	must[int](t)(f.Write(plain))
-	noErr(t, f.Close())
+	testkit.Must(f.Write(plain))
+	testkit.NoError(t, f.Close())
 	if _, err := under.Stat("000001.log"); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("old file: %v", err)
 	}
@@ -261,10 +243,10 @@ func TestHeaderStates(t *testing.T) {
 				return
 			}
 			defer f.Close()
-			if b := must[[]byte](t)(io.ReadAll(f)); len(b) != 0 {
+			if b := testkit.Must(io.ReadAll(f)); len(b) != 0 {
 				t.Fatalf("read %d bytes", len(b))
 			}
-			if size := must[vfs.FileInfo](t)(f.Stat()).Size(); size != 0 {
+			if size := testkit.Must(f.Stat()).Size(); size != 0 {
 				t.Fatalf("size %d", size)
 			}
 		})
@@ -279,13 +261,13 @@ func TestEpochsInUse(t *testing.T) {
 	under := vfs.NewMem()
 	keys := &ring{current: 1}
 	fs := New(under, keys)
-	noErr(t, fs.MkdirAll("db/sub", 0o700))
+	testkit.NoError(t, fs.MkdirAll("db/sub", 0o700))
 	writeFile(t, fs, "db/a", []byte("a"))
 	writeFile(t, fs, "db/marker")
 	keys.current = 2
 	writeFile(t, fs, "db/b", []byte("b"))
 	writeFile(t, fs, "db/sub/c", []byte("c"))
-	got := must[map[uint32]int](t)(EpochsInUse(under, "db"))
+	got := testkit.Must(EpochsInUse(under, "db"))
 	if len(got) != 2 || got[1] != 1 || got[2] != 2 {
 		t.Fatalf("epochs in use: %v", got)
 	}
@@ -298,21 +280,21 @@ func TestEpochsInUse(t *testing.T) {
 func TestLinkRename(t *testing.T) {
 	fs := New(vfs.NewMem(), &ring{current: 1})
 	writeFile(t, fs, "a", []byte("content"))
-	noErr(t, fs.Link("a", "b"))
-	noErr(t, fs.Rename("a", "c"))
+	testkit.NoError(t, fs.Link("a", "b"))
+	testkit.NoError(t, fs.Rename("a", "c"))
 	writeFile(t, fs, "c2", []byte("x"))
-	noErr(t, vfs.Copy(fs, "b", "d"))
-	noErr(t, vfs.LimitedCopy(fs, "b", "e", 4))
+	testkit.NoError(t, vfs.Copy(fs, "b", "d"))
+	testkit.NoError(t, vfs.LimitedCopy(fs, "b", "e", 4))
 	for name, want := range map[string]string{"b": "content", "c": "content", "d": "content", "e": "cont"} {
 		if got := readFile(t, fs, name); string(got) != want {
 			t.Errorf("%s holds %q", name, got)
 		}
 	}
-	l := must[io.Closer](t)(fs.Lock("LOCK"))
-	noErr(t, l.Close())
-	d := must[vfs.File](t)(fs.OpenDir("/"))
-	noErr(t, d.Sync())
-	noErr(t, d.Close())
+	l := testkit.Must(fs.Lock("LOCK"))
+	testkit.NoError(t, l.Close())
+	d := testkit.Must(fs.OpenDir("/"))
+	testkit.NoError(t, d.Sync())
+	testkit.NoError(t, d.Close())
 }
 
 // TestErrorAtOperation fails the k-th operation below, forevery k, and checks that a
@@ -340,7 +322,7 @@ func TestErrorAtOperation(t *testing.T) {
 		if err := f.Sync(); err != nil {
 			hurt = true
 		}
-		noErr(t, f.Close())
+		testkit.NoError(t, f.Close())
 		if !hurt {
 			if k < 10 {
 				t.Fatalf("only %d operations were tried", k)
@@ -357,18 +339,13 @@ func TestGolden(t *testing.T) {
 		id[i] = byte(0xa0 + i)
 	}
 	h, c, err := makeHeader(7, testKey(7), id)
-	noErr(t, err)
+	testkit.NoError(t, err)
 	plain := []byte("altmail keeps this from whoever takes the disk; 64 bytes + 1 ...")
 	out := append([]byte{}, h[:]...)
 	enc := make([]byte, len(plain))
 	c.keystreamAt(0).XORKeyStream(enc, plain)
 	out = append(out, enc...)
-	path := filepath.Join("testdata", "v1.bin")
-	if *update {
-		noErr(t, os.MkdirAll("testdata", 0o755))
-		noErr(t, os.WriteFile(path, out, 0o644))
-	}
-	want := must[[]byte](t)(os.ReadFile(path))
+	want := testkit.ReadGolden(t, "testdata/v1.bin", out)
 	if !bytes.Equal(out, want) {
 		t.Fatalf("got  %x\nwant %x", out, want)
 	}
@@ -384,9 +361,7 @@ func TestGolden(t *testing.T) {
 func FuzzHeader(f *testing.F) {
 	var id [idSize]byte
 	h, _, err := makeHeader(1, testKey(1), id)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(h[:])
 	f.Add(h[:20])
 	f.Add(append(h[:], 1, 2, 3))
@@ -399,7 +374,7 @@ func FuzzHeader(f *testing.F) {
 		}
 		defer file.Close()
 		got, err := io.ReadAll(file)
-		noErr(t, err)
+		testkit.NoError(t, err)
 		if want := max(0, len(b)-HeaderSize); len(got) != want {
 			t.Fatalf("%d bytes read as %d", len(b), len(got))
 		}
@@ -413,7 +388,7 @@ func (sink) Write(p []byte) (int, error) { return len(p), nil }
 func BenchmarkWrite(b *testing.B) {
 	for _, size := range []int{4 << 10, 32 << 10, 1 << 20} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
-			f := &file{File: sink{must[vfs.File](b)(vfs.NewMem().Create("f", cat))}, keys: &ring{current: 1}, writable: true}
+			f := &file{File: sink{testkit.Must(vfs.NewMem().Create("f", cat))}, keys: &ring{current: 1}, writable: true}
 			p := make([]byte, size)
 			b.SetBytes(int64(size))
 			b.ReportAllocs()
@@ -431,7 +406,7 @@ func BenchmarkReadAt(b *testing.B) {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
 			fs := New(vfs.NewMem(), &ring{current: 1})
 			writeFile(b, fs, "f", make([]byte, 1<<20))
-			f := must[vfs.File](b)(fs.Open("f"))
+			f := testkit.Must(fs.Open("f"))
 			defer f.Close()
 			p := make([]byte, size)
 			b.SetBytes(int64(size))
@@ -450,12 +425,8 @@ func BenchmarkOpen(b *testing.B) {
 	writeFile(b, fs, "f", make([]byte, 1<<10))
 	for b.Loop() {
 		f, err := fs.Open("f")
-		if err != nil {
-			b.Fatal(err)
-		}
-		if err := f.Close(); err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
+		testkit.NoError(b, f.Close())
 	}
 }
 
@@ -478,17 +449,11 @@ func (v *vanishing) Stat(name string) (vfs.FileInfo, error) {
 func TestEpochsWhileRemoved(t *testing.T) {
 	under := vfs.NewMem()
 	for _, dir := range []string{"data/a", "data/b"} {
-		if err := under.MkdirAll(dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, under.MkdirAll(dir, 0o700))
 		f, err := New(under, &ring{current: 3}).Create(dir+"/file", vfs.WriteCategoryUnspecified)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		_, err = f.Write([]byte("x"))
-		if err := errors.Join(err, f.Close()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(err, f.Close()))
 	}
 	got, err := EpochsInUse(&vanishing{under, "data/a"}, "data")
 	if err != nil || len(got) != 1 || got[3] != 1 {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // goldenLength says that 000002.log has 1000 bytes, with the key and id of v1.bin.
@@ -17,7 +19,7 @@ const goldenLength = "414d4c010000000700000000000003e8" +
 
 // FuzzLength checks that the golden record, and no other input, gives a length.
 func FuzzLength(f *testing.F) {
-	golden := must[[]byte](f)(hex.DecodeString(goldenLength))
+	golden := testkit.Must(hex.DecodeString(goldenLength))
 	f.Add(golden, "000002.log")
 	f.Add(golden, "000003.log")
 	f.Add(golden[:63], "000002.log")
@@ -41,32 +43,32 @@ func FuzzLength(f *testing.F) {
 // if a later sync succeeded.
 func TestLengths(t *testing.T) {
 	mem := vfs.NewMem()
-	noErr(t, mem.MkdirAll("d", 0o700))
+	testkit.NoError(t, mem.MkdirAll("d", 0o700))
 	var fault error
 	under := errorfs.Wrap(mem, errorfs.InjectorFunc(func(errorfs.Op) error { return fault }))
-	fs := must[vfs.FS](t)(New(under, &ring{current: 1}).(*fileSystem).WithLengths("d", func(string) bool { return true }))
-	f := must[vfs.File](t)(fs.Create("d/log", cat))
-	synced := must[int](t)(f.Write([]byte("synced")))
-	noErr(t, f.Sync())
-	must[int](t)(f.Write([]byte("not synced")))
+	fs := testkit.Must(New(under, &ring{current: 1}).(*fileSystem).WithLengths("d", func(string) bool { return true }))
+	f := testkit.Must(fs.Create("d/log", cat))
+	synced := testkit.Must(f.Write([]byte("synced")))
+	testkit.NoError(t, f.Sync())
+	testkit.Must(f.Write([]byte("not synced")))
 	fault = errorfs.ErrInjected
 	if f.Sync() == nil {
 		t.Fatal("the failed sync was not reported")
 	}
 	fault = nil
-	noErr(t, errors.Join(f.Sync(), f.Close()))
+	testkit.NoError(t, errors.Join(f.Sync(), f.Close()))
 	raw := readFile(t, mem, "d/log")
 	for n := range len(raw) + 1 {
 		writeFile(t, mem, "d/log", raw[:n])
 		f, err := fs.Open("d/log")
 		if n >= HeaderSize+synced {
-			noErr(t, must[vfs.File](t)(f, err).Close())
+			testkit.NoError(t, testkit.Must(f, err).Close())
 		} else if !errors.Is(err, ErrDamaged) {
 			t.Errorf("cut to %d bytes: %v", n, err)
 		}
 	}
-	noErr(t, fs.Remove("d/log"))
-	if left := must[[]string](t)(mem.List("d")); len(left) > 0 {
+	testkit.NoError(t, fs.Remove("d/log"))
+	if left := testkit.Must(mem.List("d")); len(left) > 0 {
 		t.Errorf("left after Remove: %v", left)
 	}
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // quiet drops Pebble's log; a fatal error there ends the test.
@@ -39,13 +41,13 @@ func put(t testing.TB, db *pebble.DB, i uint64, rng *rand.Rand) {
 	b := db.NewBatch()
 	defer b.Close()
 	value := append(bytes.Clone(canary), make([]byte, rng.IntN(600))...)
-	noErr(t, b.Set(entryKey(i), value, nil))
+	testkit.NoError(t, b.Set(entryKey(i), value, nil))
 	if i > 20 && rng.IntN(4) == 0 {
-		noErr(t, b.Delete([]byte(fmt.Sprintf("junk %d", i-20)), nil))
+		testkit.NoError(t, b.Delete([]byte(fmt.Sprintf("junk %d", i-20)), nil))
 	}
-	noErr(t, b.Set([]byte(fmt.Sprintf("junk %d", i)), value, nil))
-	noErr(t, b.Set(appliedKey, binary.BigEndian.AppendUint64(nil, i), nil))
-	noErr(t, b.Commit(pebble.NoSync))
+	testkit.NoError(t, b.Set([]byte(fmt.Sprintf("junk %d", i)), value, nil))
+	testkit.NoError(t, b.Set(appliedKey, binary.BigEndian.AppendUint64(nil, i), nil))
+	testkit.NoError(t, b.Commit(pebble.NoSync))
 }
 
 func entryKey(i uint64) []byte { return binary.BigEndian.AppendUint64([]byte("entry "), i) }
@@ -58,11 +60,11 @@ func checkPrefix(t testing.TB, db *pebble.DB) uint64 {
 	v, closer, err := db.Get(appliedKey)
 	if err == nil {
 		applied = binary.BigEndian.Uint64(v)
-		noErr(t, closer.Close())
+		testkit.NoError(t, closer.Close())
 	} else if err != pebble.ErrNotFound {
 		t.Fatal(err)
 	}
-	it := must[*pebble.Iterator](t)(db.NewIter(&pebble.IterOptions{
+	it := testkit.Must(db.NewIter(&pebble.IterOptions{
 		LowerBound: []byte("entry "), UpperBound: []byte("entry!"),
 	}))
 	n := uint64(0)
@@ -72,8 +74,8 @@ func checkPrefix(t testing.TB, db *pebble.DB) uint64 {
 			t.Fatalf("entry %d: key %x", n, it.Key())
 		}
 	}
-	noErr(t, it.Error())
-	noErr(t, it.Close())
+	testkit.NoError(t, it.Error())
+	testkit.NoError(t, it.Close())
 	if n != applied {
 		t.Fatalf("applied index %d over %d entries", applied, n)
 	}
@@ -108,7 +110,7 @@ func TestPebbleCrashes(t *testing.T) {
 		if round%5 == 4 {
 			keys.current++
 		}
-		db := must[*pebble.DB](t)(pebble.Open("db", options(t, &countReuse{New(rec.wrap(mem), keys), &reused})))
+		db := testkit.Must(pebble.Open("db", options(t, &countReuse{New(rec.wrap(mem), keys), &reused})))
 		i = checkPrefix(t, db)
 		synced := i
 		for range 150 + rng.IntN(400) {
@@ -116,40 +118,38 @@ func TestPebbleCrashes(t *testing.T) {
 			put(t, db, i, rng)
 			switch rng.IntN(120) {
 			case 0:
-				noErr(t, db.LogData(nil, pebble.Sync))
+				testkit.NoError(t, db.LogData(nil, pebble.Sync))
 				synced = i
 			case 1:
 				_, err := db.AsyncFlush()
-				noErr(t, err)
+				testkit.NoError(t, err)
 			case 2:
-				noErr(t, db.Flush())
+				testkit.NoError(t, db.Flush())
 				synced = i
 			}
 		}
 		if round == 7 {
-			noErr(t, db.Checkpoint("cp", pebble.WithFlushedWAL()))
-			cp := must[*pebble.DB](t)(pebble.Open("cp", options(t, New(rec.wrap(mem), keys))))
+			testkit.NoError(t, db.Checkpoint("cp", pebble.WithFlushedWAL()))
+			cp := testkit.Must(pebble.Open("cp", options(t, New(rec.wrap(mem), keys))))
 			if got := checkPrefix(t, cp); got != i {
 				t.Fatalf("checkpoint at %d, want %d", got, i)
 			}
-			noErr(t, cp.Close())
+			testkit.NoError(t, cp.Close())
 		}
 		crashed := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: []int{0, 50, 90, 100}[round%4], RNG: rng})
-		noErr(t, db.Close())
+		testkit.NoError(t, db.Close())
 		mem = crashed
-		db = must[*pebble.DB](t)(pebble.Open("db", options(t, New(rec.wrap(mem), keys))))
+		db = testkit.Must(pebble.Open("db", options(t, New(rec.wrap(mem), keys))))
 		if got := checkPrefix(t, db); got < synced || got > i {
 			t.Fatalf("round %d: applied %d after the crash; synced %d, written %d", round, got, synced, i)
 		}
-		noErr(t, db.Close())
+		testkit.NoError(t, db.Close())
 	}
 	if i < 1000 || len(rec.seen) < 100 || reused.Load() < 20 {
 		t.Fatalf("a poor workload: %d entries, %d files, %d logs recycled", i, len(rec.seen), reused.Load())
 	}
 	err := rec.noise(canary)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 }
 
 // lost reports whether the power loss has happened.
@@ -215,21 +215,21 @@ func TestCrashAtEveryWrite(t *testing.T) {
 			keys := &ring{current: 1}
 			opts := options(t, New(c, keys))
 			opts.DisableAutomaticCompactions = true
-			db := must[*pebble.DB](t)(pebble.Open("db", opts))
+			db := testkit.Must(pebble.Open("db", opts))
 			synced := uint64(0)
 			for i := uint64(1); i <= 60; i++ {
 				put(t, db, i, rng)
 				if i%15 == 0 {
-					noErr(t, db.LogData(nil, pebble.Sync))
+					testkit.NoError(t, db.LogData(nil, pebble.Sync))
 					if !c.lost() {
 						synced = i
 					}
 				}
 				if i == 40 {
-					noErr(t, db.Flush())
+					testkit.NoError(t, db.Flush())
 				}
 			}
-			noErr(t, db.Close())
+			testkit.NoError(t, db.Close())
 			if clone == nil {
 				if opened < 20 {
 					t.Fatalf("only %d crash points", opened)
@@ -243,7 +243,7 @@ func TestCrashAtEveryWrite(t *testing.T) {
 			if got := checkPrefix(t, again); got < synced {
 				t.Fatalf("%d%%, crash before change %d: applied %d, synced %d", percent, k, got, synced)
 			}
-			noErr(t, again.Close())
+			testkit.NoError(t, again.Close())
 			opened++
 		}
 	}

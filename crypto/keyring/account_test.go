@@ -12,28 +12,28 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func testAccount(t testing.TB, id uint64) *Account {
 	t.Helper()
 	a, err := makeAccount(id, fixed(100), []slot{{slotSymmetric, 1, fixed(110)}, {slotSymmetric, 3, fixed(120)}}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return a
 }
 
 func TestWrapAccount(t *testing.T) {
 	r, _, _ := newRing(t)
-	must(r.NewRoot())(t)
-	a := must(NewAccount(7))(t)
-	wrapped := must(r.WrapAccount(a))(t)
-	if e := must(boxEpoch(wrapped))(t); e != 1 {
+	testkit.Must(r.NewRoot())
+	a := testkit.Must(NewAccount(7))
+	wrapped := testkit.Must(r.WrapAccount(a))
+	if e := testkit.Must(boxEpoch(wrapped)); e != 1 {
 		t.Fatalf("wrapped under root %d", e)
 	}
-	b := must(r.UnwrapAccount(7, wrapped))(t)
+	b := testkit.Must(r.UnwrapAccount(7, wrapped))
 	sealed := a.Seal(nil, KindSummary, []byte("obj"), []byte("text"))
-	if got := must(b.Open(nil, KindSummary, []byte("obj"), sealed))(t); string(got) != "text" {
+	if got := testkit.Must(b.Open(nil, KindSummary, []byte("obj"), sealed)); string(got) != "text" {
 		t.Fatalf("opened %q", got)
 	}
 	if a.Hash(KindThread, []byte("x")) != b.Hash(KindThread, []byte("x")) {
@@ -47,35 +47,31 @@ func TestWrapAccount(t *testing.T) {
 	wantErr(t, err, ErrDamaged)
 
 	// A rotation of the root leaves the old wrap readable until re-wrapped.
-	must(r.NewRoot())(t)
-	if err := r.UseRoot(2); err != nil {
-		t.Fatal(err)
-	}
-	again := must(r.WrapAccount(must(r.UnwrapAccount(7, wrapped))(t)))(t)
-	if e := must(boxEpoch(again))(t); e != 2 {
+	testkit.Must(r.NewRoot())
+	testkit.NoError(t, r.UseRoot(2))
+	again := testkit.Must(r.WrapAccount(testkit.Must(r.UnwrapAccount(7, wrapped))))
+	if e := testkit.Must(boxEpoch(again)); e != 2 {
 		t.Fatalf("wrapped under root %d", e)
 	}
-	if err := r.DropRoot(1); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.DropRoot(1))
 	_, err = r.UnwrapAccount(7, wrapped)
 	wantErr(t, err, ErrNoEpoch)
-	must(r.UnwrapAccount(7, again))(t)
+	testkit.Must(r.UnwrapAccount(7, again))
 }
 
 func TestAccountRotation(t *testing.T) {
-	a := must(NewAccount(7))(t)
+	a := testkit.Must(NewAccount(7))
 	old := a.Seal(nil, KindSummary, nil, []byte("old"))
 	key := fixed(3)
 	oldKey := a.WrapKey(nil, []byte("body"), &key)
-	b := must(a.Rotate())(t)
+	b := testkit.Must(a.Rotate())
 	if b.Epoch() != 2 || a.Epoch() != 1 {
 		t.Fatalf("epochs %d %d", a.Epoch(), b.Epoch())
 	}
-	if got := must(b.Open(nil, KindSummary, nil, old))(t); string(got) != "old" {
+	if got := testkit.Must(b.Open(nil, KindSummary, nil, old)); string(got) != "old" {
 		t.Fatalf("opened %q", got)
 	}
-	if e := must(boxEpoch(b.Seal(nil, KindSummary, nil, nil)))(t); e != 2 {
+	if e := testkit.Must(boxEpoch(b.Seal(nil, KindSummary, nil, nil))); e != 2 {
 		t.Fatalf("sealed under %d", e)
 	}
 	if a.Hash(KindThread, []byte("x")) != b.Hash(KindThread, []byte("x")) {
@@ -87,18 +83,18 @@ func TestAccountRotation(t *testing.T) {
 	wantErr(t, err, ErrEpochInUse)
 	_, err = b.Drop(9)
 	wantErr(t, err, ErrNoEpoch)
-	c := must(b.Drop(1))(t)
+	c := testkit.Must(b.Drop(1))
 	_, err = c.UnwrapKey([]byte("body"), oldKey)
 	wantErr(t, err, ErrNoEpoch)
 	if !slices.Equal(c.Epochs(), []Epoch{2}) || !slices.Equal(b.Epochs(), []Epoch{1, 2}) {
 		t.Fatal("epochs", c.Epochs(), b.Epochs())
 	}
 	for range maxAccountEpochs - 1 {
-		c = must(c.Rotate())(t)
+		c = testkit.Must(c.Rotate())
 	}
 	_, err = c.Rotate()
 	wantErr(t, err, ErrTooLarge)
-	if d := must(decodeAccount(7, c.encode()))(t); d.Epoch() != c.Epoch() {
+	if d := testkit.Must(decodeAccount(7, c.encode())); d.Epoch() != c.Epoch() {
 		t.Fatal("epochs lost")
 	}
 }
@@ -111,7 +107,7 @@ func TestBinding(t *testing.T) {
 		t.Fatal("Seal does not append")
 	}
 	sealed = sealed[6:]
-	if got := must(a.Open([]byte("x"), KindSummary, []byte("obj"), sealed))(t); string(got) != "xtext" {
+	if got := testkit.Must(a.Open([]byte("x"), KindSummary, []byte("obj"), sealed)); string(got) != "xtext" {
 		t.Fatalf("opened %q", got)
 	}
 	epoch := slices.Clone(sealed)
@@ -153,7 +149,7 @@ func TestWrapKey(t *testing.T) {
 	if len(w) != WrappedKeySize {
 		t.Fatalf("%d bytes", len(w))
 	}
-	if got := must(a.UnwrapKey([]byte("body"), w))(t); got != key {
+	if got := testkit.Must(a.UnwrapKey([]byte("body"), w)); got != key {
 		t.Fatal("another key")
 	}
 	_, err := a.UnwrapKey([]byte("other"), w)
@@ -169,7 +165,7 @@ func TestWrapKey(t *testing.T) {
 func TestHashTwin(t *testing.T) {
 	a := testAccount(t, 7)
 	index := fixed(100)
-	key := must(deriveKey(&index, "altmail account index 1"))(t)
+	key := testkit.Must(deriveKey(&index, "altmail account index 1"))
 	rnd := rand.New(rand.NewSource(1))
 	for n := range 300 {
 		data := make([]byte, n)
@@ -189,16 +185,16 @@ func TestHashTwin(t *testing.T) {
 // goldenValue returns "plaintext", sealed by testAccount 7 as the summary of "object".
 func goldenValue(t testing.TB) []byte {
 	var digits string
-	for line := range strings.Lines(string(must(os.ReadFile("testdata/sealed.hex"))(t))) {
+	for line := range strings.Lines(string(testkit.Must(os.ReadFile("testdata/sealed.hex")))) {
 		digits += strings.ReplaceAll(line[10:58], " ", "")
 	}
-	return must(hex.DecodeString(digits))(t)
+	return testkit.Must(hex.DecodeString(digits))
 }
 
 func TestGoldenAccount(t *testing.T) {
 	a := testAccount(t, 7)
 	golden(t, "account.hex", a.encode())
-	if got := must(a.Open(nil, KindSummary, []byte("object"), goldenValue(t)))(t); string(got) != "plaintext" {
+	if got := testkit.Must(a.Open(nil, KindSummary, []byte("object"), goldenValue(t))); string(got) != "plaintext" {
 		t.Errorf("the golden value opens to %q", got)
 	}
 	h := a.Hash(KindMailboxName, []byte("INBOX"))

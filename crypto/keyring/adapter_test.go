@@ -1,10 +1,14 @@
 package keyring
 
-import "testing"
+import (
+	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
+)
 
 func TestAdapters(t *testing.T) {
 	r, _, _ := newRing(t)
-	must(r.NewLogKey())(t)
+	testkit.Must(r.NewLogKey())
 	_, fileKey := r.FileKey()
 	_, logKey := r.LogKey()
 	if e, k := r.Files().FileKey(); e != 1 || k != fileKey {
@@ -13,7 +17,7 @@ func TestAdapters(t *testing.T) {
 	if e, k := r.Logs().LogKey(); e != 2 || k != logKey {
 		t.Errorf("log key epoch %d", e)
 	}
-	if must(r.Files().FileKeyAt(1))(t) != fileKey || must(r.Logs().LogKeyAt(2))(t) != logKey {
+	if testkit.Must(r.Files().FileKeyAt(1)) != fileKey || testkit.Must(r.Logs().LogKeyAt(2)) != logKey {
 		t.Error("another key for the current epoch")
 	}
 	_, err := r.Files().FileKeyAt(9)

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // vfsDisk is a disk that can lose unsynced data and fail at its k-th operation.
@@ -122,12 +124,10 @@ func (d *vfsDisk) SyncDir(path string) error {
 func TestSyncOrder(t *testing.T) {
 	d := &vfsDisk{fs: vfs.NewCrashableMem(), left: -1}
 	src := keySource(fixed(1))
-	r := must(createRing(d, "keyring", src))(t)
-	if err := r.Put("a", []byte("b")); err != nil {
-		t.Fatal(err)
-	}
-	must(d.Create("keyring.new"))(t)
-	must(openRing(d, "keyring", src))(t)
+	r := testkit.Must(createRing(d, "keyring", src))
+	testkit.NoError(t, r.Put("a", []byte("b")))
+	testkit.Must(d.Create("keyring.new"))
+	testkit.Must(openRing(d, "keyring", src))
 	want := strings.TrimSpace(`
 create keyring.new
 write keyring.new
@@ -177,16 +177,14 @@ func TestCrash(t *testing.T) {
 			}
 		}
 	}
-	r := must(createRing(d, "keyring", src))(t)
+	r := testkit.Must(createRing(d, "keyring", src))
 	for n := range 5 {
 		answered = n
 		if n == 0 {
 			continue
 		}
 		answered = n - 1
-		if err := r.Put(fmt.Sprint(n), []byte(fmt.Sprint(n))); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, r.Put(fmt.Sprint(n), []byte(fmt.Sprint(n))))
 		answered = n
 		d.after()
 	}
@@ -201,10 +199,8 @@ func TestErrorAtEveryOperation(t *testing.T) {
 	src := keySource(fixed(1))
 	for k := 0; ; k++ {
 		d := &vfsDisk{fs: vfs.NewCrashableMem(), left: -1}
-		r := must(createRing(d, "keyring", src))(t)
-		if err := r.Put("a", []byte("old")); err != nil {
-			t.Fatal(err)
-		}
+		r := testkit.Must(createRing(d, "keyring", src))
+		testkit.NoError(t, r.Put("a", []byte("old")))
 		d.left = k
 		err := r.Put("a", []byte("new"))
 		if err == nil {
@@ -219,14 +215,12 @@ func TestErrorAtEveryOperation(t *testing.T) {
 		}
 		wantErr(t, r.Put("b", []byte("x")), errDisk)
 		d.left = -1
-		q := must(openRing(d, "keyring", src))(t)
+		q := testkit.Must(openRing(d, "keyring", src))
 		if v, _ := q.Get("a"); string(v) != "old" && string(v) != "new" {
 			t.Fatalf("operation %d: %q on the disk", k, v)
 		}
-		if err := r.Put("b", []byte("x")); err != nil {
-			t.Fatal(err)
-		}
-		q = must(openRing(d, "keyring", src))(t)
+		testkit.NoError(t, r.Put("b", []byte("x")))
+		q = testkit.Must(openRing(d, "keyring", src))
 		if v, _ := q.Get("a"); string(v) != "old" {
 			t.Fatalf("operation %d: memory and disk differ", k)
 		}
@@ -241,7 +235,7 @@ func TestCreateFailsCleanly(t *testing.T) {
 		wantErr(t, err, errDisk)
 	}
 	d := &vfsDisk{fs: vfs.NewCrashableMem(), left: -1}
-	must(createRing(d, "keyring", src))(t)
+	testkit.Must(createRing(d, "keyring", src))
 	d.left = 0
 	_, err := openRing(d, "keyring", src)
 	wantErr(t, err, errDisk)
@@ -251,36 +245,28 @@ func TestCreateFailsCleanly(t *testing.T) {
 // left in the blocks it had, unless something else names them.
 func TestFormerFileIsOverwritten(t *testing.T) {
 	r, path, _ := newRing(t)
-	before := must(os.ReadFile(path))(t)
-	old := must(os.Open(path))(t)
+	before := testkit.Must(os.ReadFile(path))
+	old := testkit.Must(os.Open(path))
 	defer old.Close()
-	if err := r.DropLogKey(must(r.NewLogKey())(t) - 1); err != nil {
-		t.Fatal(err)
-	}
-	after := must(io.ReadAll(old))(t)
+	testkit.NoError(t, r.DropLogKey(testkit.Must(r.NewLogKey())-1))
+	after := testkit.Must(io.ReadAll(old))
 	if len(after) != len(before) || bytes.Equal(after[:40], before[:40]) {
 		t.Fatal("former keyring is still in its blocks")
 	}
 
-	before = must(os.ReadFile(path))(t)
+	before = testkit.Must(os.ReadFile(path))
 	link := filepath.Join(filepath.Dir(path), "backup")
-	if err := os.Link(path, link); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.Put("a", []byte("b")); err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(before, must(os.ReadFile(link))(t)) {
+	testkit.NoError(t, os.Link(path, link))
+	testkit.NoError(t, r.Put("a", []byte("b")))
+	if !bytes.Equal(before, testkit.Must(os.ReadFile(link))) {
 		t.Fatal("a hard link to the keyring was overwritten")
 	}
 }
 
 func TestLeftoverIsRemoved(t *testing.T) {
 	_, path, src := newRing(t)
-	if err := os.WriteFile(path+".new", []byte("cut sho"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	must(Open(path, src))(t)
+	testkit.NoError(t, os.WriteFile(path+".new", []byte("cut sho"), 0o600))
+	testkit.Must(Open(path, src))
 	if _, err := os.Stat(path + ".new"); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("leftover: %v", err)
 	}
@@ -289,36 +275,28 @@ func TestLeftoverIsRemoved(t *testing.T) {
 func TestFileKey(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "key")
-	if err := CreateFileKey(path); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, CreateFileKey(path))
 	wantErr(t, CreateFileKey(path), ErrExists)
 	// One that was interrupted before it wrote the key.
 	left := filepath.Join(dir, "left")
-	if err := os.WriteFile(left, nil, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(left, nil, 0o644))
 	if err := CreateFileKey(left); err != nil {
 		t.Fatalf("over what an interrupted run left: %v", err)
 	}
-	must(FileSource{left}.UnlockKey(Params{}))(t)
-	if info := must(os.Stat(path))(t); info.Mode().Perm() != 0o600 {
+	testkit.Must(FileSource{left}.UnlockKey(Params{}))
+	if info := testkit.Must(os.Stat(path)); info.Mode().Perm() != 0o600 {
 		t.Fatalf("mode %04o", info.Mode().Perm())
 	}
-	key := must(FileSource{path}.UnlockKey(Params{}))(t)
+	key := testkit.Must(FileSource{path}.UnlockKey(Params{}))
 	ring := filepath.Join(dir, "keyring")
-	must(Create(ring, FileSource{path}))(t)
-	must(Open(ring, FileSource{path}))(t)
+	testkit.Must(Create(ring, FileSource{path}))
+	testkit.Must(Open(ring, FileSource{path}))
 
 	for _, mode := range []os.FileMode{0o400, 0o640, 0o604, 0o620, 0o601} {
-		if err := os.Chmod(path, mode); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.Chmod(path, mode))
 		_, err := FileSource{path}.UnlockKey(Params{})
 		if mode == 0o400 {
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			continue
 		}
 		wantErr(t, err, ErrKeyFileMode)
@@ -327,10 +305,10 @@ func TestFileKey(t *testing.T) {
 
 	// systemd's credentials show group bits.
 	t.Setenv("CREDENTIALS_DIRECTORY", dir)
-	if got := must(CredentialSource{"key"}.UnlockKey(Params{}))(t); got != key {
+	if got := testkit.Must(CredentialSource{"key"}.UnlockKey(Params{})); got != key {
 		t.Fatal("another key")
 	}
-	must(Open(ring, CredentialSource{"key"}))(t)
+	testkit.Must(Open(ring, CredentialSource{"key"}))
 	for _, name := range []string{"", ".", "..", "../key", "a/b", "absent"} {
 		_, err := CredentialSource{name}.UnlockKey(Params{})
 		wantErr(t, err, ErrKeySource)
@@ -344,7 +322,7 @@ func TestFileKey(t *testing.T) {
 	wantErr(t, err, ErrKeySource)
 	wantErr(t, err, os.ErrNotExist)
 
-	if same := must(SameDevice(path, ring))(t); !same {
+	if same := testkit.Must(SameDevice(path, ring)); !same {
 		t.Fatal("two files of one directory on two devices")
 	}
 	if _, err := SameDevice(path, filepath.Join(dir, "absent")); !errors.Is(err, os.ErrNotExist) {
@@ -374,12 +352,12 @@ func TestPassphraseAsksOnce(t *testing.T) {
 	var given []byte
 	src := PassphraseSource{Read: func() ([]byte, error) { given = []byte("sesame"); return given, nil }}
 	p := Params{Salt: [16]byte{1}, Time: 1, MemoryKiB: 64, Threads: 1}
-	a := must(src.UnlockKey(p))(t)
+	a := testkit.Must(src.UnlockKey(p))
 	if string(given) != "\x00\x00\x00\x00\x00\x00" {
 		t.Fatal("the passphrase was left in memory")
 	}
 	p.Salt[0] = 2
-	if a == must(src.UnlockKey(p))(t) {
+	if a == testkit.Must(src.UnlockKey(p)) {
 		t.Fatal("salt does not count")
 	}
 	want := errors.New("no terminal")

@@ -8,15 +8,15 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func lockKey(t testing.TB, b byte) *LockKey {
 	t.Helper()
 	secret := fixed(b)
 	p, err := ecdh.X25519().NewPrivateKey(secret[:])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return &LockKey{p}
 }
 
@@ -25,18 +25,12 @@ func lockKey(t testing.TB, b byte) *LockKey {
 func TestLock(t *testing.T) {
 	a := testAccount(t, 7)
 	k, err := NewLockKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	before := a.Seal(nil, KindSummary, []byte("id"), []byte("from before"))
 	user, err := a.Lock(k)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	cluster, err := decodeAccount(7, user.encode())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if a.Locked() || !user.Locked() || !cluster.Locked() {
 		t.Fatal("locked or not is not told")
 	}
@@ -82,16 +76,12 @@ func TestLock(t *testing.T) {
 	// The user logs in, with the right key or another one.
 	mail := cluster.Seal(nil, KindSummary, []byte("id"), []byte("x"))
 	in, err := cluster.With(k)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := in.Open(nil, KindSummary, []byte("id"), mail); err != nil {
 		t.Error(err)
 	}
 	other, err := cluster.With(lockKey(t, 3))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, err = other.Open(nil, KindSummary, []byte("id"), mail)
 	wantErr(t, err, ErrLocked)
 
@@ -135,22 +125,14 @@ func TestLock(t *testing.T) {
 func TestLockFollows(t *testing.T) {
 	k := lockKey(t, 5)
 	a, err := testAccount(t, 7).Lock(k)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	now, err := a.Rotate()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	stored, err := decodeAccount(7, a.encode())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	stored.Follow(func(Epoch) (*Account, error) { return decodeAccount(7, now.encode()) })
 	session, err := stored.With(k)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	mail := now.Seal(nil, KindSummary, nil, []byte("x"))
 	if _, err := session.Open(nil, KindSummary, nil, mail); err != nil {
 		t.Error(err)
@@ -162,9 +144,7 @@ func TestLockFollows(t *testing.T) {
 func TestLockKeyWrapped(t *testing.T) {
 	k := lockKey(t, 5)
 	w, err := k.Wrap(7, []byte("secret"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	got, err := OpenLockKey(7, []byte("secret"), w)
 	if err != nil || !got.private.Equal(k.private) {
 		t.Errorf("%v", err)
@@ -184,26 +164,18 @@ func TestLockKeyWrapped(t *testing.T) {
 func TestGoldenLocked(t *testing.T) {
 	k := lockKey(t, 5)
 	a, err := testAccount(t, 7).Lock(k)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	cluster, err := decodeAccount(7, a.encode())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	const file = "testdata/locked-value-v1.hex"
+	// Each sealing has a new nonce, so -update writes the file only if it is missing.
+	if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) {
+		testkit.ReadGolden(t, file, hex.EncodeToString(cluster.Seal(nil, KindSummary, []byte("object"), []byte("plaintext")))+"\n")
+	}
 	b, err := os.ReadFile(file)
-	if errors.Is(err, os.ErrNotExist) && *update {
-		b = []byte(hex.EncodeToString(cluster.Seal(nil, KindSummary, []byte("object"), []byte("plaintext"))) + "\n")
-		err = os.WriteFile(file, b, 0o644)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	sealed, err := hex.DecodeString(strings.TrimSpace(string(b)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if got, err := a.Open(nil, KindSummary, []byte("object"), sealed); err != nil || string(got) != "plaintext" {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -211,13 +183,9 @@ func TestGoldenLocked(t *testing.T) {
 
 func BenchmarkLocked(b *testing.B) {
 	a, err := testAccount(b, 7).Lock(lockKey(b, 5))
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	cluster, err := decodeAccount(7, a.encode())
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	plain := bytes.Repeat([]byte("x"), 400)
 	sealed := cluster.Seal(nil, KindSummary, nil, plain)
 	b.Run("seal", func(b *testing.B) {
@@ -242,12 +210,10 @@ func TestLockOften(t *testing.T) {
 	a := testAccount(t, 7)
 	for range 80 {
 		k, err := NewLockKey()
-		if err != nil {
-			t.Fatal(err)
-		}
-		a = must(must(a.Lock(k))(t).Unlock(k))(t)
+		testkit.NoError(t, err)
+		a = testkit.Must(testkit.Must(a.Lock(k)).Unlock(k))
 	}
-	if b := must(decodeAccount(7, a.encode()))(t); b.Epoch() != a.Epoch() {
+	if b := testkit.Must(decodeAccount(7, a.encode())); b.Epoch() != a.Epoch() {
 		t.Fatal("epochs lost")
 	}
 }

@@ -1,6 +1,10 @@
 package keyring
 
-import "testing"
+import (
+	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
+)
 
 func TestReferenceNeedsOnlyTheIndexKey(t *testing.T) {
 	const address = "anna@example.org"
@@ -9,9 +13,9 @@ func TestReferenceNeedsOnlyTheIndexKey(t *testing.T) {
 	wantErr(t, err, ErrNoRoot)
 	wantErr(t, r.SetIndexKey(fixed(3)), nil)
 
-	sealed := must(r.SealReference(7, []byte(address)))(t)
+	sealed := testkit.Must(r.SealReference(7, []byte(address)))
 	golden(t, "reference.hex", sealed)
-	if got := must(r.OpenReference(7, sealed))(t); string(got) != address {
+	if got := testkit.Must(r.OpenReference(7, sealed)); string(got) != address {
 		t.Errorf("it opens as %q", got)
 	}
 	_, err = r.OpenReference(8, sealed)

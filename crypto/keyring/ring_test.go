@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"hash/crc32"
 	"os"
 	"path/filepath"
@@ -13,9 +12,9 @@ import (
 	"testing"
 
 	"golang.org/x/crypto/chacha20poly1305"
-)
 
-var update = flag.Bool("update", false, "write the golden files")
+	"altmail.se/altmail/cluster/testkit"
+)
 
 // keySource is a fixed key.
 type keySource [KeySize]byte
@@ -41,20 +40,8 @@ func newRing(t testing.TB) (*Ring, string, Source) {
 	path := filepath.Join(t.TempDir(), "keyring")
 	src := keySource(fixed(1))
 	r, err := Create(path, src)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return r, path, src
-}
-
-func must[T any](v T, err error) func(testing.TB) T {
-	return func(t testing.TB) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
 }
 
 func wantErr(t testing.TB, err, want error) {
@@ -75,65 +62,55 @@ func TestRingKeepsEverything(t *testing.T) {
 	if _, err := r.DirectoryHash(KindAddress, nil); !errors.Is(err, ErrNoRoot) {
 		t.Fatal(err)
 	}
-	if e := must(r.NewRoot())(t); e != 1 || r.CurrentRoot() != 1 {
+	if e := testkit.Must(r.NewRoot()); e != 1 || r.CurrentRoot() != 1 {
 		t.Fatalf("first root is %d, current %d", e, r.CurrentRoot())
 	}
-	sealed := must(r.SealRoot(KindCAKey, []byte("ca"), []byte("private")))(t)
-	hash := must(r.DirectoryHash(KindAddress, []byte("a@b")))(t)
-	if e := must(r.NewRoot())(t); e != 2 || r.CurrentRoot() != 1 {
+	sealed := testkit.Must(r.SealRoot(KindCAKey, []byte("ca"), []byte("private")))
+	hash := testkit.Must(r.DirectoryHash(KindAddress, []byte("a@b")))
+	if e := testkit.Must(r.NewRoot()); e != 2 || r.CurrentRoot() != 1 {
 		t.Fatalf("second root is %d, current %d: it must wait for UseRoot", e, r.CurrentRoot())
 	}
-	if err := r.UseRoot(2); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.UseRoot(2))
 	wantErr(t, r.UseRoot(3), ErrNoEpoch)
 	wantErr(t, r.DropRoot(2), ErrEpochInUse)
-	if e := must(r.NewLogKey())(t); e != 2 {
+	if e := testkit.Must(r.NewLogKey()); e != 2 {
 		t.Fatal(e)
 	}
-	must(r.NewLogKey())(t)
-	if e := must(r.NewFileKey())(t); e != 2 {
+	testkit.Must(r.NewLogKey())
+	if e := testkit.Must(r.NewFileKey()); e != 2 {
 		t.Fatal(e)
 	}
-	if err := r.DropLogKey(1); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.DropLogKey(1))
 	wantErr(t, r.DropLogKey(3), ErrEpochInUse)
 	wantErr(t, r.DropLogKey(1), ErrNoEpoch)
 	wantErr(t, r.DropFileKey(2), ErrEpochInUse)
-	if err := r.SetIdentity([]byte("key"), []byte("cert")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.SetIdentity([]byte("key"), []byte("cert")))
 	for _, f := range [][2]string{{"node", "x"}, {"empty", ""}, {"gone", "y"}, {"node", "z"}} {
-		if err := r.Put(f[0], []byte(f[1])); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, r.Put(f[0], []byte(f[1])))
 	}
-	if err := r.Put("gone", nil); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.Put("gone", nil))
 
 	check := func(q *Ring) {
 		t.Helper()
 		if q.CurrentRoot() != 2 || len(q.Roots()) != 2 {
 			t.Fatalf("current root %d of %d", q.CurrentRoot(), len(q.Roots()))
 		}
-		if got := must(q.OpenRoot(KindCAKey, []byte("ca"), sealed))(t); string(got) != "private" {
+		if got := testkit.Must(q.OpenRoot(KindCAKey, []byte("ca"), sealed)); string(got) != "private" {
 			t.Fatalf("opened %q", got)
 		}
-		if got := must(q.DirectoryHash(KindAddress, []byte("a@b")))(t); got != hash {
+		if got := testkit.Must(q.DirectoryHash(KindAddress, []byte("a@b"))); got != hash {
 			t.Fatal("directory hash changed with the root")
 		}
 		if got := q.LogKeyEpochs(); !slices.Equal(got, []Epoch{2, 3}) {
 			t.Fatalf("log key epochs %v", got)
 		}
 		e, k := q.LogKey()
-		if k2 := must(q.LogKeyAt(3))(t); e != 3 || *k != *k2 {
+		if k2 := testkit.Must(q.LogKeyAt(3)); e != 3 || *k != *k2 {
 			t.Fatalf("log key epoch %d", e)
 		}
 		_, err := q.LogKeyAt(1)
 		wantErr(t, err, ErrNoEpoch)
-		if e, k := q.FileKey(); e != 2 || *k == *must(q.FileKeyAt(1))(t) {
+		if e, k := q.FileKey(); e != 2 || *k == *testkit.Must(q.FileKeyAt(1)) {
 			t.Fatalf("file key epoch %d", e)
 		}
 		if k, c, ok := q.Identity(); string(k) != "key" || string(c) != "cert" || !ok {
@@ -150,7 +127,7 @@ func TestRingKeepsEverything(t *testing.T) {
 		}
 	}
 	check(r)
-	q := must(Open(path, src))(t)
+	q := testkit.Must(Open(path, src))
 	check(q)
 	if *r.view.Load().logKeys[2] != *q.view.Load().logKeys[2] || r.Roots()[1] != q.Roots()[1] {
 		t.Fatal("keys changed over the disk")
@@ -159,47 +136,35 @@ func TestRingKeepsEverything(t *testing.T) {
 	// Another node of the cluster.
 	other, _, _ := newRing(t)
 	for e, k := range r.Roots() {
-		if err := other.AddRoot(e, k); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, other.AddRoot(e, k))
 	}
 	index, ok := r.IndexKey()
 	if !ok {
 		t.Fatal("no index key")
 	}
-	if err := other.SetIndexKey(index); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, other.SetIndexKey(index))
 	wantErr(t, other.SetIndexKey(fixed(9)), ErrConflict)
 	wantErr(t, other.AddRoot(1, fixed(9)), ErrConflict)
 	wantErr(t, other.AddRoot(0, fixed(9)), ErrNoEpoch)
-	if got := must(other.OpenRoot(KindCAKey, []byte("ca"), sealed))(t); string(got) != "private" {
+	if got := testkit.Must(other.OpenRoot(KindCAKey, []byte("ca"), sealed)); string(got) != "private" {
 		t.Fatalf("other node opened %q", got)
 	}
-	if got := must(other.DirectoryHash(KindAddress, []byte("a@b")))(t); got != hash {
+	if got := testkit.Must(other.DirectoryHash(KindAddress, []byte("a@b"))); got != hash {
 		t.Fatal("directory hash differs between nodes")
 	}
 
-	if err := r.DropRoot(1); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.DropRoot(1))
 	_, err := r.OpenRoot(KindCAKey, []byte("ca"), sealed)
 	wantErr(t, err, ErrNoEpoch)
 }
 
 func TestPutOfTheSameWritesNothing(t *testing.T) {
 	r, path, _ := newRing(t)
-	if err := r.Put("a", []byte("b")); err != nil {
-		t.Fatal(err)
-	}
-	before := must(os.ReadFile(path))(t)
-	if err := r.Put("a", []byte("b")); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.Put("absent", nil); err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(before, must(os.ReadFile(path))(t)) {
+	testkit.NoError(t, r.Put("a", []byte("b")))
+	before := testkit.Must(os.ReadFile(path))
+	testkit.NoError(t, r.Put("a", []byte("b")))
+	testkit.NoError(t, r.Put("absent", nil))
+	if !bytes.Equal(before, testkit.Must(os.ReadFile(path))) {
 		t.Fatal("the file was written again")
 	}
 }
@@ -221,7 +186,7 @@ func TestCreateReplacesNothing(t *testing.T) {
 	wantErr(t, err, ErrExists)
 	_, err = Open(path+"x", src)
 	wantErr(t, err, ErrNoKeyring)
-	info := must(os.Stat(path))(t)
+	info := testkit.Must(os.Stat(path))
 	if info.Mode().Perm() != 0o600 {
 		t.Fatalf("mode %04o", info.Mode().Perm())
 	}
@@ -229,7 +194,7 @@ func TestCreateReplacesNothing(t *testing.T) {
 
 func TestClosedRingGivesNothing(t *testing.T) {
 	r, _, _ := newRing(t)
-	must(r.NewRoot())(t)
+	testkit.Must(r.NewRoot())
 	r.Close()
 	wantErr(t, r.Put("a", []byte("b")), ErrClosed)
 	wantErr(t, r.Reseal(keySource(fixed(2))), ErrClosed)
@@ -245,21 +210,17 @@ func TestReseal(t *testing.T) {
 		t.Skip("long and sequential")
 	}
 	r, path, src := newRing(t)
-	must(r.NewRoot())(t)
+	testkit.Must(r.NewRoot())
 	pass := PassphraseSource{Read: func() ([]byte, error) { return []byte("open sesame"), nil }}
-	if err := r.Reseal(pass); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.Put("after", []byte("1")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.Reseal(pass))
+	testkit.NoError(t, r.Put("after", []byte("1")))
 	_, err := Open(path, src)
 	wantErr(t, err, ErrWrongKey)
 	_, err = Open(path, wrongPassphrase{})
 	wantErr(t, err, ErrWrongKey)
 	_, err = Open(path, PassphraseSource{Read: func() ([]byte, error) { return nil, nil }})
 	wantErr(t, err, ErrKeySource)
-	q := must(Open(path, pass))(t)
+	q := testkit.Must(Open(path, pass))
 	if _, ok := q.Get("after"); !ok || q.Roots()[1] != r.Roots()[1] {
 		t.Fatal("contents lost by Reseal")
 	}
@@ -269,8 +230,8 @@ func TestReseal(t *testing.T) {
 // length: each must be seen, and none taken for another key.
 func TestDamage(t *testing.T) {
 	r, path, src := newRing(t)
-	must(r.NewRoot())(t)
-	whole := must(os.ReadFile(path))(t)
+	testkit.Must(r.NewRoot())
+	whole := testkit.Must(os.ReadFile(path))
 	for i := range whole {
 		for bit := range 8 {
 			b := slices.Clone(whole)
@@ -331,27 +292,16 @@ func goldenRing() (*contents, *unlock, *[chacha20poly1305.NonceSizeX]byte) {
 // golden compares got with the bytes in testdata.
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, []byte(hex.Dump(got)), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want := must(os.ReadFile(path))(t)
-	if string(want) != hex.Dump(got) {
-		t.Fatalf("%s: bytes differ from golden:\n%s", name, hex.Dump(got))
-	}
+	testkit.CheckGolden(t, filepath.Join("testdata", name), hex.Dump(got))
 }
 
 func TestGoldenFile(t *testing.T) {
 	c, u, nonce := goldenRing()
-	b := must(encodeFile(c, u, nonce))(t)
+	b := testkit.Must(encodeFile(c, u, nonce))
 	golden(t, "keyring.hex", b)
 	golden(t, "contents.hex", c.encode())
 	d, _, err := decodeFile(b, keySource(fixed(1)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !bytes.Equal(d.encode(), c.encode()) {
 		t.Fatal("contents changed")
 	}
@@ -369,9 +319,7 @@ func FuzzContents(f *testing.F) {
 			return
 		}
 		d, err := decodeContents(c.encode())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if !bytes.Equal(c.encode(), d.encode()) {
 			t.Fatal("contents change when written again")
 		}
@@ -384,9 +332,7 @@ func FuzzContents(f *testing.F) {
 func FuzzOpenFile(f *testing.F) {
 	c, u, nonce := goldenRing()
 	b, err := encodeFile(c, u, nonce)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(b)
 	f.Add(b[:90])
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // These constants are one password.
@@ -22,9 +24,7 @@ func TestPasswordInAnySpelling(t *testing.T) {
 	spellings := []string{composed, decomposed, legacy}
 	for _, set := range spellings {
 		v, err := NewVerifier([]byte(set))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		want, _ := v.ClientKey([]byte(composed))
 		for _, sent := range spellings {
 			if key, ok := v.ClientKey([]byte(sent)); !ok || key != want {
@@ -43,17 +43,11 @@ func TestPasswordInAnySpelling(t *testing.T) {
 func hashElsewhere(t *testing.T, pw string) []Checker {
 	salt := []byte("saltsaltsaltsalt")
 	blowfish, err := bcrypt.GenerateFromPassword([]byte(pw), bcrypt.MinCost)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	foreign, err := ParseDovecot(string(blowfish), "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	client, server, err := scramKeys(pw, salt, minIterations)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return []Checker{
 		foreign,
 		&Argon2id{time: 1, memory: 8, threads: 1, salt: salt, hash: argon2.IDKey([]byte(pw), salt, 1, 8, 1, 32)},

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestCode(t *testing.T) {
@@ -12,9 +14,7 @@ func TestCode(t *testing.T) {
 	seen := map[string]bool{}
 	for range 100 {
 		code, secret, err := NewCode()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if !shape.MatchString(code) || seen[code] {
 			t.Fatalf("code %q", code)
 		}

@@ -7,30 +7,26 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fastVerifier has the fewest rounds allowed, for tests of anything else.
 func fastVerifier(t testing.TB, pw string) *Verifier {
 	t.Helper()
 	v, err := newVerifier([]byte(pw), []byte("0123456789abcdef"), minIterations)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return v
 }
 
 func TestVerifier(t *testing.T) {
 	v, err := NewVerifier([]byte("correct horse"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if v.iterations != Iterations {
 		t.Fatalf("%d iterations", v.iterations)
 	}
 	w, err := Parse(v.Encode())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !w.Check([]byte("correct horse")) || w.Check([]byte("correct horsf")) {
 		t.Fatal("Check")
 	}
@@ -111,9 +107,7 @@ func TestClientKeyIsScrams(t *testing.T) {
 func TestArgon2id(t *testing.T) {
 	// A vector of the reference implementation: "password", "somesalt".
 	a, err := ParseArgon2id("$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !a.Check([]byte("password")) || a.Check([]byte("differentpassword")) {
 		t.Fatal("Check against the vector")
 	}
@@ -169,9 +163,7 @@ func FuzzParse(f *testing.F) {
 func TestCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, err := NewCache(2, time.Minute)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		pw := []byte("secret")
 		if c.Has(1, 1, pw) {
 			t.Fatal("empty cache has it")
@@ -239,9 +231,7 @@ func BenchmarkNewVerifier(b *testing.B) {
 
 func BenchmarkCacheHas(b *testing.B) {
 	c, err := NewCache(10, time.Hour)
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	c.Add(1, 1, []byte("correct horse"), nil)
 	b.ReportAllocs()
 	for b.Loop() {

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/crypto/argon2"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func hashAs(a *Argon2id, pw string) []byte {
@@ -19,13 +21,9 @@ func hashAs(a *Argon2id, pw string) []byte {
 // TestVector is the exchange of RFC 7677 section 3.
 func TestVector(t *testing.T) {
 	salt, err := base64.StdEncoding.DecodeString("W22ZaJ0SNY7soEsUEjb6gQ==")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	v, err := newVerifier([]byte("pencil"), salt, 4096)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s := NewScramServer(ScramConfig{Lookup: only("user", v)})
 	s.nonce = func() (string, error) { return "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0", nil }
 	for i, step := range []struct{ in, out string }{
@@ -81,13 +79,9 @@ func runClient(t *testing.T, s *ScramServer, name, pw, gs2, cbdata string) (c cl
 	c.serverFirst = string(out)
 	fields := strings.SplitN(c.serverFirst, ",", 3)
 	salt, err := base64.StdEncoding.DecodeString(fields[1][2:])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	n, err := strconv.Atoi(fields[2][2:])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !strings.HasPrefix(fields[0], "r=clientnonce") || len(fields[0]) < 30 {
 		t.Fatalf("nonce %q", fields[0])
 	}
@@ -95,9 +89,7 @@ func runClient(t *testing.T, s *ScramServer, name, pw, gs2, cbdata string) (c cl
 		n = minIterations // costly, and for tests of a proof that fails
 	}
 	key, server, err := scramKeys(pw, salt, n)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	without := "c=" + base64.StdEncoding.EncodeToString([]byte(gs2+cbdata)) + "," + fields[0]
 	message := bare + "," + c.serverFirst + "," + without
 	stored := sha256.Sum256(key[:])
@@ -181,9 +173,7 @@ func TestUnknownUser(t *testing.T) {
 		t.Fatal("salt can be computed without the secret")
 	}
 	v, err := NewVerifier([]byte("pw"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, c := exchange(t, v, ScramConfig{}, "no", "n,,")
 	_, real, _ := strings.Cut(c.serverFirst, ",")
 	if len(real) != len(one) || real[len(real)-8:] != one[len(one)-8:] {
@@ -242,9 +232,7 @@ func TestMalformed(t *testing.T) {
 
 func FuzzScram(f *testing.F) {
 	v, err := newVerifier([]byte("pw"), []byte("0123456789abcdef"), minIterations)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add("n,,n=user,r=x", "c=biws,r=xSERVER,p=AAAA")
 	f.Add("p=tls-exporter,a=b,n=us=2Cer,r=x", "c=biws,r=xSERVER,p=AAAA")
 	f.Fuzz(func(t *testing.T, one, two string) {

@@ -10,50 +10,37 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/big"
 	"net"
 	"net/url"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-)
 
-var update = flag.Bool("update", false, "rewrite golden files")
+	"altmail.se/altmail/cluster/testkit"
+)
 
 var now = time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 
 const node1 = "00112233445566778899aabbccddeeff"
 
-func must[T any](t testing.TB) func(T, error) T {
-	return func(v T, err error) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
 func sign(t testing.TB, ca *CA, id string) ([]byte, ed25519.PrivateKey) {
 	t.Helper()
-	key := must[ed25519.PrivateKey](t)(NewKey())
-	csr := must[[]byte](t)(NewCSR(key))
-	return must[[]byte](t)(ca.Sign(csr, id, NodeTTL, now)), key
+	key := testkit.Must(NewKey())
+	csr := testkit.Must(NewCSR(key))
+	return testkit.Must(ca.Sign(csr, id, NodeTTL, now)), key
 }
 
 func TestNodeCertificate(t *testing.T) {
-	ca := must[*CA](t)(NewCA("cluster-a.1", now))
-	pkcs8 := must[[]byte](t)(ca.KeyPKCS8())
-	ca = must[*CA](t)(ParseCA(ca.Cert().Raw, pkcs8))
+	ca := testkit.Must(NewCA("cluster-a.1", now))
+	pkcs8 := testkit.Must(ca.KeyPKCS8())
+	ca = testkit.Must(ParseCA(ca.Cert().Raw, pkcs8))
 	der, key := sign(t, ca, node1)
 	cas := []*x509.Certificate{ca.Cert()}
-	p := must[*Peer](t)(VerifyPeer([][]byte{der}, cas, "cluster-a.1", now))
-	want := must[[]byte](t)(x509.MarshalPKIXPublicKey(key.Public()))
+	p := testkit.Must(VerifyPeer([][]byte{der}, cas, "cluster-a.1", now))
+	want := testkit.Must(x509.MarshalPKIXPublicKey(key.Public()))
 	if p.NodeID != node1 || p.ClusterID != "cluster-a.1" || p.Expired || !bytes.Equal(p.SPKI, want) {
 		t.Fatalf("peer %+v", p)
 	}
@@ -61,24 +48,24 @@ func TestNodeCertificate(t *testing.T) {
 		t.Errorf("renewed at %v", at)
 	}
 	// Expiry is reported but does not reject a member.
-	if p := must[*Peer](t)(VerifyPeer([][]byte{der}, cas, "cluster-a.1", now.Add(NodeTTL+time.Hour))); !p.Expired {
+	if p := testkit.Must(VerifyPeer([][]byte{der}, cas, "cluster-a.1", now.Add(NodeTTL+time.Hour))); !p.Expired {
 		t.Error("expiry not reported")
 	}
-	if p := must[*Peer](t)(VerifyPeer([][]byte{der}, cas, "cluster-a.1", now.Add(-2*time.Hour))); !p.Expired {
+	if p := testkit.Must(VerifyPeer([][]byte{der}, cas, "cluster-a.1", now.Add(-2*time.Hour))); !p.Expired {
 		t.Error("certificate from the future not reported")
 	}
 	// Two CAs, while one replaces the other.
-	other := must[*CA](t)(NewCA("cluster-a.1", now))
-	must[*Peer](t)(VerifyPeer([][]byte{der}, []*x509.Certificate{other.Cert(), ca.Cert()}, "cluster-a.1", now))
+	other := testkit.Must(NewCA("cluster-a.1", now))
+	testkit.Must(VerifyPeer([][]byte{der}, []*x509.Certificate{other.Cert(), ca.Cert()}, "cluster-a.1", now))
 	if _, err := ParseCA(other.Cert().Raw, pkcs8); err == nil {
 		t.Error("CA with a foreign key was read")
 	}
 }
 
 func TestVerifyPeerRefuses(t *testing.T) {
-	ca := must[*CA](t)(NewCA("c", now))
-	twin := must[*CA](t)(NewCA("c", now))
-	next := must[*CA](t)(NewCA("c.2", now))
+	ca := testkit.Must(NewCA("c", now))
+	twin := testkit.Must(NewCA("c", now))
+	next := testkit.Must(NewCA("c.2", now))
 	good, _ := sign(t, ca, node1)
 	forged, _ := sign(t, twin, node1)
 	foreign, _ := sign(t, next, node1)
@@ -86,7 +73,7 @@ func TestVerifyPeerRefuses(t *testing.T) {
 	flipped[len(flipped)-1] ^= 1
 
 	// A certificate of the right CA with one thing wrong.
-	key := must[ed25519.PrivateKey](t)(NewKey())
+	key := testkit.Must(NewKey())
 	bent := func(change func(c *x509.Certificate)) []byte {
 		tmpl := &x509.Certificate{
 			SerialNumber: big.NewInt(5), Subject: pkix.Name{Organization: []string{"c"}, CommonName: node1},
@@ -95,17 +82,17 @@ func TestVerifyPeerRefuses(t *testing.T) {
 			URIs: []*url.URL{{Scheme: nodeScheme, Opaque: node1}},
 		}
 		change(tmpl)
-		return must[[]byte](t)(x509.CreateCertificate(rand.Reader, tmpl, ca.cert, key.Public(), ca.key))
+		return testkit.Must(x509.CreateCertificate(rand.Reader, tmpl, ca.cert, key.Public(), ca.key))
 	}
-	must[*Peer](t)(VerifyPeer([][]byte{bent(func(*x509.Certificate) {})}, []*x509.Certificate{ca.Cert()}, "c", now))
+	testkit.Must(VerifyPeer([][]byte{bent(func(*x509.Certificate) {})}, []*x509.Certificate{ca.Cert()}, "c", now))
 
 	// Signed by a node certificate instead of the CA.
-	leafKey := must[ed25519.PrivateKey](t)(NewKey())
-	leaf := must[*x509.Certificate](t)(x509.ParseCertificate(
-		must[[]byte](t)(ca.Sign(must[[]byte](t)(NewCSR(leafKey)), node1, NodeTTL, now))))
+	leafKey := testkit.Must(NewKey())
+	leaf := testkit.Must(x509.ParseCertificate(
+		testkit.Must(ca.Sign(testkit.Must(NewCSR(leafKey)), node1, NodeTTL, now))))
 	tmpl := *leaf
 	tmpl.SerialNumber = big.NewInt(9)
-	below := must[[]byte](t)(x509.CreateCertificate(rand.Reader, &tmpl, leaf, key.Public(), leafKey))
+	below := testkit.Must(x509.CreateCertificate(rand.Reader, &tmpl, leaf, key.Public(), leafKey))
 
 	for _, tc := range []struct {
 		name  string
@@ -138,8 +125,8 @@ func TestVerifyPeerRefuses(t *testing.T) {
 }
 
 func TestVerifyPinned(t *testing.T) {
-	ca := must[*CA](t)(NewCA("c", now))
-	evil := must[*CA](t)(NewCA("c", now))
+	ca := testkit.Must(NewCA("c", now))
+	evil := testkit.Must(NewCA("c", now))
 	good, _ := sign(t, ca, node1)
 	bad, _ := sign(t, evil, node1)
 	pin := Fingerprint(ca.Cert().Raw)
@@ -155,9 +142,9 @@ func TestVerifyPinned(t *testing.T) {
 }
 
 func TestSignRefuses(t *testing.T) {
-	ca := must[*CA](t)(NewCA("c", now))
-	key := must[ed25519.PrivateKey](t)(NewKey())
-	csr := must[[]byte](t)(NewCSR(key))
+	ca := testkit.Must(NewCA("c", now))
+	key := testkit.Must(NewKey())
+	csr := testkit.Must(NewCSR(key))
 	for _, id := range []string{"", "x", node1[1:], node1 + "0", strings.ToUpper(node1), strings.Repeat("0", 32)} {
 		if _, err := ca.Sign(csr, id, NodeTTL, now); err == nil {
 			t.Errorf("signed for %q", id)
@@ -165,8 +152,8 @@ func TestSignRefuses(t *testing.T) {
 	}
 	broken := bytes.Clone(csr)
 	broken[len(broken)-1] ^= 1
-	ec := must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	for _, c := range [][]byte{nil, broken, make([]byte, maxDER+1), must[[]byte](t)(NewCSR(ec))} {
+	ec := testkit.Must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	for _, c := range [][]byte{nil, broken, make([]byte, maxDER+1), testkit.Must(NewCSR(ec))} {
 		if _, err := ca.Sign(c, node1, NodeTTL, now); !errors.Is(err, ErrCSR) {
 			t.Errorf("signed a bad request: %v", err)
 		}
@@ -179,26 +166,26 @@ func TestSignRefuses(t *testing.T) {
 			t.Errorf("CA for %q", id)
 		}
 	}
-	spki := must[[]byte](t)(ParseCSR(csr))
-	if !bytes.Equal(spki, must[[]byte](t)(x509.MarshalPKIXPublicKey(key.Public()))) {
+	spki := testkit.Must(ParseCSR(csr))
+	if !bytes.Equal(spki, testkit.Must(x509.MarshalPKIXPublicKey(key.Public()))) {
 		t.Error("ParseCSR gives another key")
 	}
 }
 
 func TestTokenWithLongestAddress(t *testing.T) {
 	addr := strings.Repeat("x", maxTokenAddr)
-	tok := must[*Token](t)(NewToken([]string{addr}, [32]byte{9}))
-	got := must[*Token](t)(ParseToken(tok.Text()))
+	tok := testkit.Must(NewToken([]string{addr}, [32]byte{9}))
+	got := testkit.Must(ParseToken(tok.Text()))
 	if len(got.Addrs) != 1 || got.Addrs[0] != addr {
 		t.Fatalf("read the addresses as %q", got.Addrs)
 	}
 }
 
 func TestToken(t *testing.T) {
-	tok := must[*Token](t)(NewToken([]string{"mail1.example:7420", "[2001:db8::1]:7420"}, [32]byte{9}))
+	tok := testkit.Must(NewToken([]string{"mail1.example:7420", "[2001:db8::1]:7420"}, [32]byte{9}))
 	text := tok.Text()
 	for _, s := range []string{text, " " + strings.ToUpper(text) + "\n", text[:40] + "\n" + text[40:]} {
-		got := must[*Token](t)(ParseToken(s))
+		got := testkit.Must(ParseToken(s))
 		if fmt.Sprint(got.Addrs) != fmt.Sprint(tok.Addrs) || got.CA != tok.CA || got.ID != tok.ID || got.secret != tok.secret {
 			t.Fatalf("read %q as %v", s, got)
 		}
@@ -231,11 +218,11 @@ func TestToken(t *testing.T) {
 }
 
 func TestProof(t *testing.T) {
-	tok := must[*Token](t)(NewToken([]string{"a:1"}, [32]byte{}))
-	other := must[*Token](t)(NewToken([]string{"a:1"}, [32]byte{}))
-	v := must[[32]byte](t)(tok.Verifier())
-	w := must[[32]byte](t)(other.Verifier())
-	proof := must[[32]byte](t)(tok.Prove([]byte("exporter"), []byte("csr")))
+	tok := testkit.Must(NewToken([]string{"a:1"}, [32]byte{}))
+	other := testkit.Must(NewToken([]string{"a:1"}, [32]byte{}))
+	v := testkit.Must(tok.Verifier())
+	w := testkit.Must(other.Verifier())
+	proof := testkit.Must(tok.Prove([]byte("exporter"), []byte("csr")))
 	if !VerifyProof(&v, []byte("exporter"), []byte("csr"), proof[:]) {
 		t.Fatal("right proof refused")
 	}
@@ -252,11 +239,11 @@ func TestProof(t *testing.T) {
 		}
 	}
 	answer := Answer(&v, []byte("exporter"), []byte("reply"))
-	if !must[bool](t)(tok.VerifyAnswer([]byte("exporter"), []byte("reply"), answer[:])) {
+	if !testkit.Must(tok.VerifyAnswer([]byte("exporter"), []byte("reply"), answer[:])) {
 		t.Error("right answer refused")
 	}
 	mirrored := Answer(&v, []byte("exporter"), []byte("csr"))
-	if mirrored == proof || must[bool](t)(other.VerifyAnswer([]byte("exporter"), []byte("reply"), answer[:])) {
+	if mirrored == proof || testkit.Must(other.VerifyAnswer([]byte("exporter"), []byte("reply"), answer[:])) {
 		t.Error("wrong answer accepted")
 	}
 }
@@ -268,26 +255,16 @@ func TestGolden(t *testing.T) {
 		tok.CA[i], tok.secret[i] = byte(i), byte(0xf0-i)
 	}
 	copy(tok.ID[:], "token-id")
-	v := must[[32]byte](t)(tok.Verifier())
-	p := must[[32]byte](t)(tok.Prove([]byte("exporter"), []byte("csr")))
+	v := testkit.Must(tok.Verifier())
+	p := testkit.Must(tok.Prove([]byte("exporter"), []byte("csr")))
 	a := Answer(&v, []byte("exporter"), []byte("reply"))
 	got := fmt.Sprintf("%s\nverifier %x\nproof %x\nanswer %x\n", tok.Text(), v, p, a)
-	path := filepath.Join("testdata", "token-v1.txt")
-	if *update {
-		if err := errors.Join(os.MkdirAll("testdata", 0o755), os.WriteFile(path, []byte(got), 0o644)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if want := must[[]byte](t)(os.ReadFile(path)); string(want) != got {
-		t.Fatalf("got  %s\nwant %s", got, want)
-	}
+	testkit.CheckGolden(t, "testdata/token-v1.txt", got)
 }
 
 func FuzzParseToken(f *testing.F) {
 	tok, err := NewToken([]string{"a:1"}, [32]byte{1})
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(tok.Text())
 	f.Add(tokenPrefix)
 	f.Fuzz(func(t *testing.T, s string) {
@@ -304,7 +281,7 @@ func FuzzParseToken(f *testing.F) {
 
 // TestSelfSigned does a handshake with it.
 func TestSelfSigned(t *testing.T) {
-	cert := must[*tls.Certificate](t)(SelfSigned([]string{"mail.example", "127.0.0.1"}, now))
+	cert := testkit.Must(SelfSigned([]string{"mail.example", "127.0.0.1"}, now))
 	pool := x509.NewCertPool()
 	pool.AddCert(cert.Leaf)
 	for _, name := range []string{"mail.example", "127.0.0.1"} {
@@ -313,12 +290,8 @@ func TestSelfSigned(t *testing.T) {
 		client := tls.Client(b, &tls.Config{RootCAs: pool, ServerName: name, Time: func() time.Time { return now }})
 		done := make(chan error, 1)
 		go func() { done <- server.Handshake() }()
-		if err := client.Handshake(); err != nil {
-			t.Fatal(err)
-		}
-		if err := <-done; err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, client.Handshake())
+		testkit.NoError(t, <-done)
 		a.Close()
 		b.Close()
 	}
@@ -328,7 +301,7 @@ func TestSelfSigned(t *testing.T) {
 }
 
 func BenchmarkVerifyPeer(b *testing.B) {
-	ca := must[*CA](b)(NewCA("c", now))
+	ca := testkit.Must(NewCA("c", now))
 	der, _ := sign(b, ca, node1)
 	for b.Loop() {
 		if _, err := VerifyPeer([][]byte{der}, []*x509.Certificate{ca.cert}, "c", now); err != nil {

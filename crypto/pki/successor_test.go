@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestSuccession(t *testing.T) {
@@ -12,20 +14,14 @@ func TestSuccession(t *testing.T) {
 	cas := map[string]*CA{}
 	for _, id := range []string{"ab.1", "ab.2", "ab.3", "cd.2", "alone"} {
 		ca, err := NewCA(id, now)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		cas[id] = ca
 	}
 	first, second, third := cas["ab.1"], cas["ab.2"], cas["ab.3"]
 	two, err := first.Succession(second.Cert(), now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	three, err := second.Succession(third.Cert(), now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, c := range []struct {
 		name  string
 		shown [][]byte
@@ -52,13 +48,9 @@ func TestSuccession(t *testing.T) {
 	}
 	// A forger has a CA of the same name, and not its key.
 	forger, err := NewCA("ab.1", now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	forged, err := forger.Succession(second.Cert(), now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if id, ok := Successor([][]byte{forged}, []*x509.Certificate{first.Cert()}); ok {
 		t.Errorf("a forged succession to %s was believed", id)
 	}

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func html(rnd *rand.Rand, n int) []byte {
@@ -46,9 +48,8 @@ func BenchmarkSeal(b *testing.B) {
 				b.ReportAllocs()
 				var err error
 				for b.Loop() {
-					if dst, err = Seal(dst[:0], testKey(1), raw, 1200, nil); err != nil {
-						b.Fatal(err)
-					}
+					dst, err = Seal(dst[:0], testKey(1), raw, 1200, nil)
+					testkit.NoError(b, err)
 				}
 				b.ReportMetric(float64(len(dst))/float64(size), "ratio")
 			})
@@ -67,9 +68,7 @@ func BenchmarkOpen(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
 					r, err := NewReader(testKey(1), src, int64(len(sealed)))
-					if err != nil {
-						b.Fatal(err)
-					}
+					testkit.NoError(b, err)
 					if _, err := r.WriteRange(io.Discard, 0, r.Size()); err != nil {
 						b.Fatal(err)
 					}
@@ -88,9 +87,7 @@ func BenchmarkHeader(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		r, err := NewReader(testKey(1), src, int64(len(sealed)))
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 		if _, err := r.Header(); err != nil {
 			b.Fatal(err)
 		}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"io"
 	"math/rand"
 	"os"
@@ -14,9 +13,9 @@ import (
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
-)
 
-var update = flag.Bool("update", false, "write the golden files")
+	"altmail.se/altmail/cluster/testkit"
+)
 
 // openAll opens every part of a body.
 func openAll(key *[32]byte, sealed []byte) ([]byte, error) {
@@ -35,14 +34,10 @@ func openAll(key *[32]byte, sealed []byte) ([]byte, error) {
 func forge(t testing.TB, key *[32]byte, h head, table []uint32, chunks [][]byte, padding int) []byte {
 	t.Helper()
 	b, err := newBox(key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	out := append([]byte(magic), version)
 	out = append(out, make([]byte, offHead-prefixSize)...)
-	if err := b.writeKeystream(out[offCheck:offHead], roleCheck); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, b.writeKeystream(out[offCheck:offHead], roleCheck))
 	out = b.seal(h.append(out), offHead, roleHead, 0)
 	if table != nil {
 		start := len(out)
@@ -143,9 +138,7 @@ func TestTruncatedAndExtended(t *testing.T) {
 	// A source that is shorter than it was said to be.
 	sealed := mustSeal(t, key, noise(rnd, ChunkSize), 0)
 	r, err := NewReader(key, bytes.NewReader(sealed[:5000]), int64(len(sealed)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := r.All(); !errors.Is(err, ErrTruncated) {
 		t.Fatal(err)
 	}
@@ -219,9 +212,7 @@ func TestReorderedAndSpliced(t *testing.T) {
 func TestBomb(t *testing.T) {
 	key := testKey(1)
 	w, err := zstd.NewWriter(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	bomb := w.EncodeAll(make([]byte, 64<<20), nil)
 	for _, n := range []uint32{100000, 200000, ChunkSize} {
 		h := head{raw: n}
@@ -301,11 +292,7 @@ func vectors(t testing.TB) []struct {
 func TestVectors(t *testing.T) {
 	for _, v := range vectors(t) {
 		path := filepath.Join("testdata", v.name+".hex")
-		if *update {
-			if err := os.WriteFile(path, []byte(hex.Dump(v.sealed)), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
+		testkit.ReadGolden(t, path, hex.Dump(v.sealed)) // with -update, it writes the file
 		kept := undump(t, path)
 		for _, b := range [][]byte{v.sealed, kept} {
 			got, err := openAll(testKey(1), b)
@@ -322,16 +309,12 @@ func TestVectors(t *testing.T) {
 func undump(t testing.TB, path string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var b []byte
 	for _, line := range strings.Split(strings.TrimSpace(string(text)), "\n") {
 		digits, _, _ := strings.Cut(line[10:], "|")
 		part, err := hex.DecodeString(strings.ReplaceAll(digits, " ", ""))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		b = append(b, part...)
 	}
 	return b
@@ -362,14 +345,10 @@ func FuzzOpen(f *testing.F) {
 		}
 		key := testKey(1)
 		b, err := newBox(key)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		out := append([]byte(magic), version)
 		out = append(out, make([]byte, offHead-prefixSize)...)
-		if err := b.writeKeystream(out[offCheck:offHead], roleCheck); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, b.writeKeystream(out[offCheck:offHead], roleCheck))
 		out = b.seal(append(out, front[:headPlain]...), offHead, roleHead, 0)
 		if len(table) > 0 {
 			start := len(out)
@@ -427,9 +406,7 @@ func FuzzRoundTrip(f *testing.F) {
 			t.Fatalf("%v: %d bytes of %d", err, len(got), len(raw))
 		}
 		r, err := NewReader(key, bytes.NewReader(sealed), int64(len(sealed)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer r.Close()
 		part, err := r.AppendRange(nil, int64(off), int64(n))
 		lo := min(off, len(raw))

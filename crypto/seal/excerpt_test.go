@@ -6,27 +6,23 @@ import (
 	"math/rand"
 	"slices"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func sealWithNotes(t testing.TB, key *[32]byte, raw []byte, header int, notes []byte) []byte {
 	t.Helper()
 	sealed, err := Seal(nil, key, raw, header, notes)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return sealed
 }
 
 func openExcerpt(t *testing.T, key *[32]byte, sealed []byte) (r *Reader, size int) {
 	t.Helper()
 	excerpt, err := CutExcerpt(sealed)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r, err = NewExcerptReader(key, slices.Clone(excerpt), int64(len(sealed)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(r.Close)
 	return r, len(excerpt)
 }

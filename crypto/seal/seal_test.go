@@ -13,6 +13,8 @@ import (
 	"testing/iotest"
 
 	"github.com/klauspost/compress/zstd"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func testKey(b byte) *[32]byte {
@@ -47,9 +49,7 @@ func noise(rnd *rand.Rand, n int) []byte {
 func mustSeal(t testing.TB, key *[32]byte, raw []byte, header int) []byte {
 	t.Helper()
 	b, err := Seal(nil, key, raw, header, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return b
 }
 
@@ -57,9 +57,7 @@ func mustSeal(t testing.TB, key *[32]byte, raw []byte, header int) []byte {
 func reader(t testing.TB, key *[32]byte, sealed []byte) *Reader {
 	t.Helper()
 	a, err := NewReader(key, bytes.NewReader(sealed), int64(len(sealed)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(a.Close)
 	return a
 }
@@ -328,9 +326,7 @@ func TestDictionary(t *testing.T) {
 		t.Fatalf("%d bytes from %d, method %d", len(packed), len(mail), method)
 	}
 	d, err := zstd.NewReader(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer d.Close()
 	if _, err := d.DecodeAll(packed, nil); !errors.Is(err, zstd.ErrUnknownDictionary) {
 		t.Fatalf("opened without its dictionary: %v", err)

@@ -8,19 +8,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
-
-func requireNoError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // newListServer returns a server with one account in each state, and an erased one.
 func newListServer(t *testing.T) *Server {
@@ -34,7 +28,7 @@ func newListServer(t *testing.T) *Server {
 		{Customer: "concealed", Closure: lookup.Closure{By: "user", Concealed: true}},
 	} {
 		id := s.AddAccount(fmt.Sprintf("user%d@example.org", i), "pw")
-		requireNoError(t, s.Commit.ChangeAccount(t.Context(), id, func(c *commit.AccountChange) error {
+		testkit.NoError(t, s.Commit.ChangeAccount(t.Context(), id, func(c *commit.AccountChange) error {
 			c.Terms = terms
 			c.QuotaBytes = uint64(i) << 20
 			return nil
@@ -42,18 +36,18 @@ func newListServer(t *testing.T) *Server {
 	}
 	a := s.Account("mail@example.org", "pw")
 	inbox, err := a.Mailbox(lookup.Inbox)
-	requireNoError(t, err)
+	testkit.NoError(t, err)
 	message := commit.AppendMessage{Message: commit.Message{Raw: []byte("\r\ntext\r\n"), HeaderLen: 2, Summary: []byte("summary")}}
 	_, err = s.Commit.Append(t.Context(), a, inbox.ID, []commit.AppendMessage{message}, 0)
-	requireNoError(t, err)
-	requireNoError(t, s.Commit.CloseAccount(t.Context(), s.AddAccount("erased@example.org", "pw")))
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.Commit.CloseAccount(t.Context(), s.AddAccount("erased@example.org", "pw")))
 	return newServer(s, &connected{})
 }
 
 func listPages(t *testing.T, srv *Server, r *adminpb.ListAccountsRequest) (all []*adminpb.Account) {
 	for {
 		page, err := srv.ListAccounts(t.Context(), r)
-		requireNoError(t, err)
+		testkit.NoError(t, err)
 		all = append(all, page.Accounts...)
 		if page.Next == "" {
 			return all

@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/imap"
@@ -124,9 +125,7 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	srv := newServer(s, c)
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// A handler may go on after its client has given up, and must end before the store does.
 	var running sync.RWMutex
 	api := srv.API()
@@ -165,9 +164,7 @@ func call[Req, Resp any](t *testing.T, f func(context.Context, *Req) (*Resp, err
 func history(t *testing.T, c adminpbconnect.AdminClient, q *adminpb.ListAuditRequest) (out []string) {
 	t.Helper()
 	me, err := user.Current()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r, code := call(t, c.ListAudit, q)
 	if code != 0 {
 		t.Fatal(code)
@@ -209,14 +206,10 @@ func TestCallsAreAudited(t *testing.T) {
 		}
 	}
 	st, err := c.ExportAccount(t.Context(), &adminpb.ExportAccountRequest{Address: anna})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for st.Receive() {
 	}
-	if err := st.Err(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, st.Err())
 	call(t, c.CloseAccount, &adminpb.CloseAccountRequest{Address: anna, Now: true})
 	want := []string{
 		"domain add example.org done",
@@ -263,9 +256,7 @@ func TestNothingWithoutRecord(t *testing.T) {
 	s.AddAccount("anna@example.org", "secret")
 	s.Solo(cluster.Directory).Before(func(cluster.Proposal) error { return cluster.ErrUnavailable })
 	st, err := c.ExportAccount(t.Context(), &adminpb.ExportAccountRequest{Address: "anna@example.org"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if st.Receive() {
 		t.Errorf("a mailbox was read: %v", st.Msg())
 	}

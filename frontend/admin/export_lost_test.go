@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore/commit"
@@ -17,26 +18,20 @@ func TestExportWithLostBody(t *testing.T) {
 	s := storetest.NewWith(t, storetest.Options{Bodies: bodies.Wrap})
 	anna := s.Account("anna@example.se", "password one")
 	ctx, admin := t.Context(), socket(t, s)
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	m, _ := s.MailState(anna.Group())
 	var lost cluster.BodyID
 	for i := range 2 {
 		msg, err := ingest.Message([]byte("Subject: one\r\n\r\ntext\r\n"))
-		must(err)
-		must(s.Commit.Deliver(ctx, commit.NewOp(), &msg, []commit.Recipient{{Account: anna.ID()}})[0])
+		testkit.NoError(t, err)
+		testkit.NoError(t, s.Commit.Deliver(ctx, commit.NewOp(), &msg, []commit.Recipient{{Account: anna.ID()}})[0])
 		if i == 0 {
-			must(m.LiveBodies(func(r cluster.BodyRef) error { lost = r.ID; return nil }))
+			testkit.NoError(t, m.LiveBodies(func(r cluster.BodyRef) error { lost = r.ID; return nil }))
 		}
 	}
 	bodies.Lose(lost)
 	export := func() (messages int, lost []uint32, err error) {
 		st, err := admin.ExportAccount(ctx, &adminpb.ExportAccountRequest{Address: "anna@example.se"})
-		must(err)
+		testkit.NoError(t, err)
 		defer st.Close()
 		for st.Receive() {
 			switch p := st.Msg().Part.(type) {

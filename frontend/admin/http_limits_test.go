@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // startMonitoring serves the monitoring port and returns a function that connects to it
@@ -22,9 +24,7 @@ func startMonitoring(t *testing.T) func(text string) net.Conn {
 	t.Cleanup(s.Close)
 	return func(text string) net.Conn {
 		c, err := net.Dial("tcp", s.Listener.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		t.Cleanup(func() { c.Close() })
 		if _, err := fmt.Fprint(c, text); err != nil {
 			t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore/storetest"
@@ -14,9 +15,7 @@ import (
 func TestImportHeaderLimit(t *testing.T) {
 	raw := []byte("To: " + strings.Repeat("x", ingest.MaxHeader))
 	st, err := socket(t, storetest.New(t)).ImportMessages(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, part := range []*adminpb.ImportMessagesRequest{
 		{Part: &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{}}},
 		{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{Uid: 1, Size: uint32(len(raw))}}},

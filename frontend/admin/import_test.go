@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -20,12 +21,8 @@ func TestSubscriptions(t *testing.T) {
 		name := map[bool]string{false: "new@example.se", true: "used@example.se"}[used]
 		acc := s.Account(name, "password one")
 		box, err := s.Commit.Create(t.Context(), acc, "Work", 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := s.Commit.Subscribe(t.Context(), acc, "Work", true); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
+		testkit.NoError(t, s.Commit.Subscribe(t.Context(), acc, "Work", true))
 		if used {
 			m := commit.AppendMessage{Message: commit.Message{Raw: []byte("A: b\r\n\r\n"), HeaderLen: 8, Summary: []byte("x")}}
 			if _, err := s.Commit.Append(t.Context(), acc, box, []commit.AppendMessage{m}, 0); err != nil {
@@ -36,9 +33,7 @@ func TestSubscriptions(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := acc.Subscriptions()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if !slices.Contains(got, "Archive") || slices.Contains(got, "Work") != used {
 			t.Errorf("%s: %q", name, got)
 		}
@@ -47,12 +42,8 @@ func TestSubscriptions(t *testing.T) {
 
 func TestImportDataWithoutMessage(t *testing.T) {
 	st, err := socket(t, storetest.New(t)).ImportMessages(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := st.Send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Octets{}}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, st.Send(&adminpb.ImportMessagesRequest{Part: &adminpb.ImportMessagesRequest_Octets{}}))
 	if _, err := st.CloseAndReceive(); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("got %v, want invalid_argument", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provider/token"
 )
@@ -21,9 +22,7 @@ func TestTokenCannotDetectPreservation(t *testing.T) {
 		Until:   time.Now().AddDate(50, 0, 0).Format(time.DateOnly),
 		Reason:  "order 17",
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	describe := func(code string, fields map[string]any) string {
 		for _, differs := range []string{"id", "group", "erasure", "nextStepAt"} {
 			if fields[differs] != nil {

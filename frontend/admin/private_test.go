@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/token"
@@ -28,9 +29,7 @@ func newPrivateRemote(t *testing.T) (*remote, string) {
 	err := errors.Join(
 		p.Addresses.ClaimAlias(ctx, anna, "shop@example.org", "shoes"), p.Addresses.SetOwnForward(ctx, anna, "shop@example.org", []string{"x@far.example"}),
 		p.Addresses.ClaimAlias(ctx, anna, "former@example.org", ""), p.Addresses.ReleaseAlias(ctx, anna, "former@example.org"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return r, r.addToken(0, token.Scopes...)
 }
 
@@ -105,9 +104,7 @@ func TestTokenDomains(t *testing.T) {
 	const add = `{"address":"invoices@firm.example","invite":true}`
 	r.want("failed_precondition", r.addToken(0, token.Accounts), "AddAccount", add)
 	bound, _, err := r.srv.c.Tokens.Add(t.Context(), "firm", []string{token.Accounts}, 0, "Firm.example")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r.want("ok", bound, "AddAccount", add)
 	r.want("failed_precondition", bound, "AddAccount", `{"address":"cleo@example.org","invite":true}`)
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/importsink"
 	"altmail.se/altmail/frontend/migrate"
@@ -41,16 +42,12 @@ func TestRestoreBesideImport(t *testing.T) {
 	s, ctx := storetest.New(t), t.Context()
 	anna := s.Account("anna@example.se", "password one")
 	inbox, err := anna.Mailbox(lookup.Inbox)
-	if err := errors.Join(err, s.Commit.BeginImport(ctx, anna, "old", false)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, s.Commit.BeginImport(ctx, anna, "old", false)))
 	if _, err := s.Commit.Adopt(ctx, anna, inbox.ID, commit.Adoption{UIDValidity: 7}); err != nil {
 		t.Fatal(err)
 	}
 	m := &migrate.Message{Raw: []byte("Subject: a\r\n\r\n")}
-	if err := restoreMessages(t, s, "anna@example.se", "Restored", m); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, restoreMessages(t, s, "anna@example.se", "Restored", m))
 	if _, kept, err := anna.Imported(inbox.ID); err != nil || !kept {
 		t.Errorf("the import has lost its UIDs: %v", err)
 	}
@@ -65,13 +62,9 @@ func TestRestoreIsAuditedOnce(t *testing.T) {
 	s, ctx := storetest.New(t), t.Context()
 	s.Account("anna@example.se", "password one")
 	m := &migrate.Message{Raw: []byte("Subject: a\r\n\r\n")}
-	if err := restoreMessages(t, s, "anna@example.se", "Restored", m); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, restoreMessages(t, s, "anna@example.se", "Restored", m))
 	list, err := socket(t, s).ListAudit(ctx, &adminpb.ListAuditRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	text := list.String()
 	if strings.Count(text, "backup restore") != 1 || strings.Contains(text, "account import") {
 		t.Errorf("the audit log has %s", text)
@@ -83,9 +76,7 @@ func TestRestoreLong(t *testing.T) {
 	s := storetest.New(t)
 	s.Account("anna@example.se", "password one")
 	raw := append([]byte("Subject: long\r\n\r\n"), bytes.Repeat([]byte("a line of many\r\n"), 65<<16)...)
-	if err := restoreMessages(t, s, "anna@example.se", "Restored", &migrate.Message{Raw: raw}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, restoreMessages(t, s, "anna@example.se", "Restored", &migrate.Message{Raw: raw}))
 }
 
 // Digests of mailing lists, of which much has to be kept beside their bytes, are
@@ -99,9 +90,7 @@ func TestRestoreDigests(t *testing.T) {
 	}
 	raw = append(raw, "--x--\r\n"...)
 	digests := slices.Repeat([]*migrate.Message{{Raw: raw}}, 50)
-	if err := restoreMessages(t, s, "anna@example.se", "Restored", digests...); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, restoreMessages(t, s, "anna@example.se", "Restored", digests...))
 }
 
 // A message can get more keywords, by and by, than one command sets.
@@ -113,9 +102,7 @@ func TestRestoreManyKeywords(t *testing.T) {
 	for i := range 150 {
 		words = append(words, fmt.Sprintf("word%d", i))
 	}
-	if err := restoreMessages(t, s, "anna@example.se", "Restored/Then", &migrate.Message{Raw: raw, Keywords: words}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, restoreMessages(t, s, "anna@example.se", "Restored/Then", &migrate.Message{Raw: raw, Keywords: words}))
 	for _, name := range []string{"Restored", "Restored/Then"} {
 		if m, err := anna.Mailbox(name); err != nil || !m.Subscribed {
 			t.Errorf("%s is not subscribed: %v", name, err)
@@ -134,9 +121,7 @@ func TestRefusedRestoreIsAuditedAsRestore(t *testing.T) {
 		t.Fatal("a closed account takes mail")
 	}
 	list, err := socket(t, s).ListAudit(ctx, &adminpb.ListAuditRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	text := list.String()
 	if !strings.Contains(text, "backup restore") || strings.Contains(text, "account import") {
 		t.Errorf("the audit log has %s", text)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/provider/access"
@@ -21,13 +22,6 @@ const (
 	inviteCleo = `{"address":"cleo@example.org","invite":true,"customer":"1"}`
 )
 
-func (r *remote) check(_ any, err error) {
-	r.Helper()
-	if err != nil {
-		r.Fatal(err)
-	}
-}
-
 // isOpen reports whether a password link works.
 func (r *remote) isOpen(link any) bool {
 	r.Helper()
@@ -41,7 +35,7 @@ func (r *remote) isOpen(link any) bool {
 func TestInvitationGoesOnlyToItsToken(t *testing.T) {
 	r := newRemote(t)
 	billing, other := r.addToken(0, token.Accounts), r.addToken(0, token.Accounts, token.Read)
-	r.check(r.srv.AddAccount(t.Context(), &adminpb.AddAccountRequest{Address: "bo@example.org", Invite: true}))
+	testkit.Must(r.srv.AddAccount(t.Context(), &adminpb.AddAccountRequest{Address: "bo@example.org", Invite: true}))
 	r.want("ok", billing, "SetTerms", `{"address":"bo@example.org","customer":"2"}`)
 	if a := r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true,"customer":"2"}`); a["link"] != nil {
 		t.Error("a token gets a link to the operator's account")
@@ -54,7 +48,7 @@ func TestInvitationGoesOnlyToItsToken(t *testing.T) {
 		t.Error("the repeated call does not return the open link")
 	}
 	own, err := r.srv.ResetAccount(t.Context(), &adminpb.ResetAccountRequest{Address: cleo})
-	r.check(own, err)
+	testkit.Must(own, err)
 	if a := r.want("ok", billing, "AddAccount", inviteCleo); a["link"] != nil || r.isOpen(link) || !r.isOpen(own.Link) {
 		t.Error("the operator's link does not take the place of the token's")
 	}
@@ -64,12 +58,12 @@ func TestLinkEndsWithItsToken(t *testing.T) {
 	ends := map[string]func(*remote){
 		"expiry": func(r *remote) { r.Advance(time.Hour) },
 		"revocation": func(r *remote) {
-			r.check(r.srv.c.Tokens.Revoke(r.Context(), "accounts.reset"))
+			testkit.Must(r.srv.c.Tokens.Revoke(r.Context(), "accounts.reset"))
 			r.addToken(0, token.Accounts, token.Reset) // it has the same name
 		},
 		"new postmaster": func(r *remote) {
 			i, err := r.Lookup.AccountByAddress(cleo)
-			r.check(nil, errors.Join(err, r.Commit.SetPostmaster(r.Context(), i.ID)))
+			testkit.NoError(t, errors.Join(err, r.Commit.SetPostmaster(r.Context(), i.ID)))
 		},
 	}
 	for name, end := range ends {
@@ -80,7 +74,7 @@ func TestLinkEndsWithItsToken(t *testing.T) {
 				link := r.want("ok", secret, "AddAccount", inviteCleo)["link"]
 				if reset != "" {
 					// The token must not get hold of the operator's link.
-					r.check(r.srv.ResetAccount(t.Context(), &adminpb.ResetAccountRequest{Address: cleo}))
+					testkit.Must(r.srv.ResetAccount(t.Context(), &adminpb.ResetAccountRequest{Address: cleo}))
 					link = r.want("ok", secret, "ResetAccount", reset)["link"]
 				}
 				if !r.isOpen(link) {
@@ -99,21 +93,21 @@ func TestStoredMailVoidsTokenInvitation(t *testing.T) {
 	for name, store := range map[string]func(*remote){
 		"import": func(r *remote) {
 			operator := socket(r.T, r.Stack)
-			r.check(operator.BeginImport(r.Context(), &adminpb.BeginImportRequest{Address: cleo, Source: "old"}))
-			r.check(operator.OpenImport(r.Context(), &adminpb.OpenImportRequest{Address: cleo, Mailbox: "INBOX", UidValidity: 7}))
+			testkit.Must(operator.BeginImport(r.Context(), &adminpb.BeginImportRequest{Address: cleo, Source: "old"}))
+			testkit.Must(operator.OpenImport(r.Context(), &adminpb.OpenImportRequest{Address: cleo, Mailbox: "INBOX", UidValidity: 7}))
 			st, err := operator.ImportMessages(r.Context())
-			r.check(nil, err)
+			testkit.NoError(t, err)
 			for _, q := range []*adminpb.ImportMessagesRequest{
 				{Part: &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{Address: cleo, Mailbox: "INBOX", KeepUids: true}}},
 				{Part: &adminpb.ImportMessagesRequest_Message_{Message: &adminpb.ImportMessagesRequest_Message{Uid: 1, Size: uint32(len(raw))}}},
 				{Part: &adminpb.ImportMessagesRequest_Octets{Octets: raw}},
 			} {
-				r.check(nil, st.Send(q))
+				testkit.NoError(t, st.Send(q))
 			}
-			r.check(st.CloseAndReceive())
+			testkit.Must(st.CloseAndReceive())
 		},
 		"restore": func(r *remote) {
-			r.check(nil, restoreMessages(r.T, r.Stack, cleo, "INBOX", &migrate.Message{Raw: raw}))
+			testkit.NoError(t, restoreMessages(r.T, r.Stack, cleo, "INBOX", &migrate.Message{Raw: raw}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -136,9 +130,9 @@ func TestTokenCannotUndoOperator(t *testing.T) {
 			r.want("ok", secret, calls[1], aboutCleo)
 			r.want("ok", secret, calls[0], aboutCleo)
 			if calls[0] == "SuspendAccount" {
-				r.check(r.srv.SuspendAccount(t.Context(), &adminpb.SuspendAccountRequest{Address: cleo}))
+				testkit.Must(r.srv.SuspendAccount(t.Context(), &adminpb.SuspendAccountRequest{Address: cleo}))
 			} else {
-				r.check(r.srv.CloseAccount(t.Context(), &adminpb.CloseAccountRequest{Address: cleo}))
+				testkit.Must(r.srv.CloseAccount(t.Context(), &adminpb.CloseAccountRequest{Address: cleo}))
 			}
 			r.want("failed_precondition", secret, calls[1], aboutCleo)
 			r.want("ok", secret, calls[0], aboutCleo) // that does not make it the token's own
@@ -153,11 +147,11 @@ func TestTokenKeepsUndeleteTimeOfHiddenMail(t *testing.T) {
 	r := newRemote(t)
 	r.srv.c.Provision.Settings.Clock = func() (time.Time, string) { return r.Now(), "" }
 	secret, a := r.addToken(0, token.Accounts), r.Account(cleo, "secret")
-	r.check(r.srv.c.Provision.Plans.SetPlan(t.Context(), "gold", func(p *lookup.Plan) { p.Undelete = keep }))
-	r.check(r.srv.c.Provision.Plans.SetPlan(t.Context(), "basic", func(*lookup.Plan) {}))
+	testkit.Must(r.srv.c.Provision.Plans.SetPlan(t.Context(), "gold", func(p *lookup.Plan) { p.Undelete = keep }))
+	testkit.Must(r.srv.c.Provision.Plans.SetPlan(t.Context(), "basic", func(*lookup.Plan) {}))
 	wantTime := func(when string, want time.Duration) {
 		t.Helper()
-		r.check(sweep.New(r.srv.c.Provision, r.srv.c.Billing).Sweep(t.Context()))
+		testkit.Must(sweep.New(r.srv.c.Provision, r.srv.c.Billing).Sweep(t.Context()))
 		if hidden, err := a.ReadUndelete(); err != nil || hidden.Keep != want {
 			t.Fatalf("%s, the undelete time is %v, %v; want %v", when, hidden.Keep, err, want)
 		}
@@ -166,9 +160,9 @@ func TestTokenKeepsUndeleteTimeOfHiddenMail(t *testing.T) {
 		r.want("ok", secret, "SetTerms", `{"address":"cleo@example.org","plan":"`+plan+`"}`)
 		wantTime("with the plan "+plan, keep)
 	}
-	r.check(nil, r.srv.c.Provision.Closures.PauseErasure(t.Context()))
+	testkit.NoError(t, r.srv.c.Provision.Closures.PauseErasure(t.Context()))
 	r.Advance(keep + time.Minute)
 	wantTime("during the pause", keep)
-	r.check(nil, r.srv.c.Provision.Closures.ResumeErasure(t.Context()))
+	testkit.NoError(t, r.srv.c.Provision.Closures.ResumeErasure(t.Context()))
 	wantTime("afterwards", 0)
 }

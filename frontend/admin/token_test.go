@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -38,17 +39,13 @@ func newRemote(t *testing.T) *remote {
 	r.srv.c.Provision.Domains.Provider = func() domain.Provider { return domain.Provider{Domain: "example.org"} }
 	r.handler = r.srv.Remote()
 	s.AddAccount("abuse@example.org", "secret")
-	if err := s.Commit.SetPostmaster(t.Context(), s.AddAccount("operator@example.org", "secret")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetPostmaster(t.Context(), s.AddAccount("operator@example.org", "secret")))
 	return r
 }
 
 func (r *remote) addToken(ttl time.Duration, scopes ...string) string {
 	secret, _, err := r.srv.c.Tokens.Add(r.Context(), strings.Join(scopes, "."), scopes, ttl)
-	if err != nil {
-		r.Fatal(err)
-	}
+	testkit.NoError(r, err)
 	return secret
 }
 
@@ -126,9 +123,8 @@ func TestTokenLimits(t *testing.T) {
 	r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)
 	r.want("already_exists", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)
 	bo, err := r.Lookup.AccountByAddress("bo@example.org")
-	if err = errors.Join(err, r.Commit.Deliver(t.Context(), commit.NewOp(), &commit.Message{Raw: []byte("\r\n"), HeaderLen: 2}, []commit.Recipient{{Account: bo.ID}})[0]); err != nil {
-		t.Fatal(err)
-	}
+	err = errors.Join(err, r.Commit.Deliver(t.Context(), commit.NewOp(), &commit.Message{Raw: []byte("\r\n"), HeaderLen: 2}, []commit.Recipient{{Account: bo.ID}})[0])
+	testkit.NoError(t, err)
 	r.want("ok", billing, "SetTerms", `{"address":"bo@example.org","customer":"3"}`)
 	if a := r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true,"customer":"3"}`); a["link"] != nil {
 		t.Error("a token gets the invitation to a mailbox with mail")
@@ -197,9 +193,7 @@ func TestDifferentCallIsNoRepetition(t *testing.T) {
 	r := newRemote(t)
 	secret := r.addToken(0, token.Scopes...)
 	_, err := r.srv.c.Provision.Plans.SetPlan(t.Context(), "gold", func(*lookup.Plan) {})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	const password = `"password":"cGx1bS1rZXR0bGUtb3JiaXQtNDI="`
 	const add = `{"address":"anna@example.org","customer":"1","paid_until":"2100-01-31",` + password + `}`
 	r.want("ok", secret, "AddAccount", add)
@@ -254,9 +248,7 @@ func TestCloseWithoutUndoTimeKeeps(t *testing.T) {
 	for range 3 {
 		r.Advance(1000 * time.Hour)
 		_, err := sweep.New(r.srv.c.Provision, r.srv.c.Billing).Sweep(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	r.want("ok", secret, "ReopenAccount", anna)
 }
@@ -289,9 +281,7 @@ func TestTokensWaitForOpenLogins(t *testing.T) {
 	secret := r.addToken(0, token.Read)
 	for reason, code := range map[string]string{"restore": "unavailable", "": "ok"} {
 		err := commit.SetRecord(t.Context(), r.Commit, lookup.RecordLoginsClosed, reason)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		r.want(code, secret, "ListAccounts", "{}")
 	}
 }
@@ -301,9 +291,7 @@ func TestPauseStopsTokens(t *testing.T) {
 	secret := r.addToken(0, token.Scopes...)
 	r.AddAccount("anna@example.org", "secret")
 	err := r.srv.c.Provision.Closures.PauseErasure(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	const anna = `{"address":"anna@example.org"`
 	r.want("unavailable", secret, "CloseAccount", anna+`,"now":true}`)
 	r.want("unavailable", secret, "CloseAccount", anna+"}")

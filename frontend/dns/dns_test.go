@@ -9,15 +9,14 @@ import (
 
 	wire "github.com/miekg/dns"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
 func start(t *testing.T, zone string) (*dnstest.Server, *Resolver) {
 	s := dnstest.Start(t, zone)
 	r, err := New(s.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return s, r
 }
 
@@ -96,9 +95,7 @@ func FuzzRead(f *testing.F) {
 	seed.Response = true
 	seed.Answer = []wire.RR{&wire.TXT{Hdr: wire.RR_Header{Name: "a.", Rrtype: wire.TypeTXT}, Txt: []string{`\000\\`}}}
 	packed, err := seed.Pack()
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(packed)
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		unescapeZoneText(string(packet))

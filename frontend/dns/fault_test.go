@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
@@ -11,9 +12,7 @@ import (
 func TestFailedLookupOfIPv4(t *testing.T) {
 	s := dnstest.Start(t, "mx.example CNAME host.example\nhost.example AAAA 2001:db8::1")
 	r, err := dns.New(s.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, code := range []string{"SERVFAIL", "NXDOMAIN"} {
 		s.FailType("mx.example", "A", code)
 		if addrs, _, err := r.Addrs(t.Context(), "mx.example"); len(addrs) != 1 {

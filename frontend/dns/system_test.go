@@ -7,15 +7,15 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Package net asks only the silent server here, so the answer must be the spare's.
 func TestFirstResolverIsSilent(t *testing.T) {
 	_, spare := start(t, "node.example.net A 192.0.2.1")
 	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer silent.Close()
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return dialWithSpares(ctx, network, silent.LocalAddr().String(), spare.Servers())

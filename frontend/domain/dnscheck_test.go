@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/zone"
@@ -47,20 +48,13 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) must(_ any, err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
-}
-
 // publish makes DNS serve the zones of the domains, and returns the text of the last.
 func (w *world) publish(domains ...string) (text string) {
 	w.t.Helper()
 	w.names.Set("")
 	for _, domain := range domains {
 		z, _, err := w.ListRecords(w.t.Context(), domain)
-		w.must(nil, err)
+		testkit.NoError(w.t, err)
 		text = ""
 		for _, r := range z.Records {
 			text += r.String() + "\n"
@@ -75,9 +69,9 @@ func (w *world) publish(domains ...string) (text string) {
 func (w *world) expectSigner(domain, owner string) {
 	w.t.Helper()
 	fields, err := sign.NewKeys(w.Lookup).Sign(domain, []byte("From: a@"+domain+"\r\n\r\nx\r\n"))
-	w.must(nil, err)
+	testkit.NoError(w.t, err)
 	k, err := w.readLocalKeys(owner)
-	w.must(nil, err)
+	testkit.NoError(w.t, err)
 	signer := k.Active
 	if owner != domain {
 		signer = signer.InSlot(owner)
@@ -85,35 +79,35 @@ func (w *world) expectSigner(domain, owner string) {
 	if !strings.Contains(string(fields), "s="+signer.RSA.Selector) || !strings.Contains(string(fields), "d="+domain) {
 		w.t.Fatalf("%s is not signed with the keys of %s: %s", domain, owner, fields)
 	}
-	w.must(nil, w.checkPublished(w.t.Context(), signer.Records(domain)))
+	testkit.NoError(w.t, w.checkPublished(w.t.Context(), signer.Records(domain)))
 }
 
 func TestSharedKeys(t *testing.T) {
 	const provider, old, added = "example.net", "old.example", "new.example"
 	w, ctx := newWorld(t), t.Context()
-	w.must(w.AddDomain(ctx, provider))
-	w.must(w.AddDomain(ctx, old))
+	testkit.Must(w.AddDomain(ctx, provider))
+	testkit.Must(w.AddDomain(ctx, old))
 	w.provider = Provider{Domain: provider, MailHost: "mail." + provider, MTASTS: "enforce"}
-	w.must(w.AddDomain(ctx, added))
+	testkit.Must(w.AddDomain(ctx, added))
 	before := w.publish(provider, old, added)
 	w.expectSigner(added, provider)
 	w.expectSigner(old, old)
 
-	w.must(w.RotateDKIM(ctx, old, false))
+	testkit.Must(w.RotateDKIM(ctx, old, false))
 	if _, err := w.RotateDKIM(ctx, old, false); !errors.Is(err, mailstore.ErrConflict) {
 		t.Fatalf("moved without its CNAMEs: %v", err)
 	}
 	w.publish(provider, old, added)
-	w.must(w.RotateDKIM(ctx, old, false))
+	testkit.Must(w.RotateDKIM(ctx, old, false))
 	w.members = append(w.members, newMember("3", "n3", "127.0.0.3"))
 	w.provider.MTASTS = "testing"
 	for range sign.Slots {
-		w.must(w.RotateDKIM(ctx, provider, false))
+		testkit.Must(w.RotateDKIM(ctx, provider, false))
 		if after := w.publish(provider, old, added); after != before {
 			t.Fatalf("the customer's zone changed:\n%s", after)
 		}
 		w.expectSigner(added, provider)
-		w.must(w.RotateDKIM(ctx, provider, false))
+		testkit.Must(w.RotateDKIM(ctx, provider, false))
 		w.expectSigner(old, provider)
 		w.expectSigner(provider, provider)
 	}
@@ -128,16 +122,16 @@ func TestSharedKeys(t *testing.T) {
 // Without a provider's domain, only domains that use the cluster cause a warning.
 func TestReplacedHostOutsideSPF(t *testing.T) {
 	w, ctx := newWorld(t), t.Context()
-	w.must(w.AddDomain(ctx, "example.net"))
-	w.must(w.AddDomain(ctx, "unused.example"))
+	testkit.Must(w.AddDomain(ctx, "example.net"))
+	testkit.Must(w.AddDomain(ctx, "unused.example"))
 	m := &Monitor{Service: w.Service}
 	r := &Rota{Monitor: m, Customers: true}
 	expect := func(want string) {
 		t.Helper()
 		m.Notify()
-		w.must(nil, dropResult(m.RecordMembers(ctx)))
+		testkit.NoError(t, dropResult(m.RecordMembers(ctx)))
 		for range 2 {
-			w.must(nil, errors.Join(dropResult(r.CheckNext(ctx)), dropResult(r.CheckNext(ctx))))
+			testkit.NoError(t, errors.Join(dropResult(r.CheckNext(ctx)), dropResult(r.CheckNext(ctx))))
 			for _, plan := range r.domains {
 				plan.due = time.Time{}
 			}
@@ -164,17 +158,17 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 func TestIdleMonitor(t *testing.T) {
 	w, ctx, calls := newWorld(t), t.Context(), 0
 	w.provider = Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
-	w.must(w.AddDomain(ctx, "example.net"))
+	testkit.Must(w.AddDomain(ctx, "example.net"))
 	w.publish("example.net")
 	w.Certificates = func(context.Context) (Certificates, error) { calls++; return Certificates{}, nil }
 	r := &Rota{Monitor: &Monitor{Service: w.Service}}
-	w.must(nil, dropResult(r.CheckNext(ctx)))
+	testkit.NoError(t, dropResult(r.CheckNext(ctx)))
 	calls = 0
-	if w.must(nil, r.refresh(ctx)); calls > 0 {
+	if testkit.NoError(t, r.refresh(ctx)); calls > 0 {
 		t.Error("read the certificates although nothing has changed")
 	}
 	w.provider.MTASTS = "testing"
-	if w.must(nil, r.refresh(ctx)); !r.domains["example.net"].due.IsZero() {
+	if testkit.NoError(t, r.refresh(ctx)); !r.domains["example.net"].due.IsZero() {
 		t.Error("a new policy is not checked at once")
 	}
 }
@@ -185,7 +179,7 @@ func TestRelatedDomains(t *testing.T) {
 	w.provider = Provider{Domain: "post.example.net", MailHost: "mail.post.example.net", MTASTS: "enforce"}
 	domains := []string{"post.example.net", "shop.post.example.net", "example.net", "räksmörgås.example"}
 	for _, domain := range domains {
-		w.must(w.AddDomain(ctx, domain))
+		testkit.Must(w.AddDomain(ctx, domain))
 	}
 	w.publish(domains...)
 	for _, domain := range domains {
@@ -200,11 +194,11 @@ func TestRelatedDomains(t *testing.T) {
 func TestFailureOfDNS(t *testing.T) {
 	w := newWorld(t)
 	w.provider = Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
-	w.must(w.AddDomain(t.Context(), "example.net"))
+	testkit.Must(w.AddDomain(t.Context(), "example.net"))
 	w.publish("example.net")
 	for i, failing := range []bool{true, false, true} {
 		w.names.Fail(".", failing)
-		w.must(w.CheckRecords(t.Context(), "example.net"))
+		testkit.Must(w.CheckRecords(t.Context(), "example.net"))
 		if lines := w.ListDNSWarnings(); (len(lines) > 0) != (i == 0) {
 			t.Errorf("step %d: %q", i, lines)
 		}
@@ -215,24 +209,24 @@ func TestFailureOfDNS(t *testing.T) {
 func TestManyDomains(t *testing.T) {
 	w, ctx := newWorld(t), t.Context()
 	w.provider = Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
-	w.must(w.AddDomain(ctx, "example.net"))
+	testkit.Must(w.AddDomain(ctx, "example.net"))
 	const customers = 30
 	for i := range customers {
-		w.must(w.AddDomain(ctx, fmt.Sprintf("customer%d.example", i)))
+		testkit.Must(w.AddDomain(ctx, fmt.Sprintf("customer%d.example", i)))
 	}
 	r := &Rota{Monitor: &Monitor{Service: w.Service}, Customers: true}
 	start := time.Now()
 	interval := computeInterval(customers)
-	w.must(nil, r.refresh(ctx))
+	testkit.NoError(t, r.refresh(ctx))
 	for name, plan := range r.domains {
 		if plan.due.Before(start) || time.Until(plan.due) > interval {
 			t.Errorf("%s is due in %s", name, time.Until(plan.due))
 		}
 	}
 
-	w.must(w.AddDomain(ctx, "new.example"))
+	testkit.Must(w.AddDomain(ctx, "new.example"))
 	r.Notify()
-	w.must(nil, r.refresh(ctx))
+	testkit.NoError(t, r.refresh(ctx))
 	plan := r.domains["new.example"]
 	if !plan.due.IsZero() {
 		t.Error("a new domain waits for its first check")
@@ -277,13 +271,13 @@ func TestGoldenRecords(t *testing.T) {
 func TestLastingFaultHidesNoOther(t *testing.T) {
 	w := newWorld(t)
 	w.provider = Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
-	w.must(w.AddDomain(t.Context(), "example.net"))
+	testkit.Must(w.AddDomain(t.Context(), "example.net"))
 	good := w.publish("example.net")
 	for _, step := range []struct{ removed, want string }{
 		{" IN ", "[DNS example]"}, {"_dmarc", "[TXT _dmarc]"}, {"^$", "[]"}, {"_dmarc", "[TXT _dmarc]"}, {"_dmarc|STSv1| MX ", "[MX example TXT _dmarc TXT _mta-sts]"},
 	} {
 		w.names.Set(regexp.MustCompile("(?m)^.*("+step.removed+").*$").ReplaceAllString(good, ""))
-		w.must(w.CheckRecords(t.Context(), "example.net"))
+		testkit.Must(w.CheckRecords(t.Context(), "example.net"))
 		if got := regexp.MustCompile(`the (\w+) records of ([^.]+).*?check example.net`).ReplaceAllString(fmt.Sprint(condition.ListTexts(w.ListDNSWarnings())), "$1 $2"); got != step.want {
 			t.Errorf("without %q: got %v, want %s", step.removed, got, step.want)
 		}
@@ -298,25 +292,25 @@ func TestStolenKeys(t *testing.T) {
 	w.StolenEpoch = func() (uint32, error) { return stolen, nil }
 	w.NewDKIM = func(now time.Time) (*sign.Pair, error) {
 		p, err := sign.NewPair(now)
-		w.must(nil, err)
+		testkit.NoError(t, err)
 		p.Epoch = stolen + 1
 		return p, nil
 	}
 	expect := func(want string) {
 		t.Helper()
 		r, err := w.CheckRecords(ctx, domain)
-		if w.must(nil, err); !strings.Contains(fmt.Sprint(r.Findings), want) || (want == "[]") != (len(w.ListDNSWarnings()) == 0) {
+		if testkit.NoError(t, err); !strings.Contains(fmt.Sprint(r.Findings), want) || (want == "[]") != (len(w.ListDNSWarnings()) == 0) {
 			t.Fatalf("want %q, got %+v and %q", want, r.Findings, w.ListDNSWarnings())
 		}
 	}
-	w.must(w.AddDomain(ctx, domain))
-	w.must(w.RotateDKIM(ctx, domain, false))
+	testkit.Must(w.AddDomain(ctx, domain))
+	testkit.Must(w.RotateDKIM(ctx, domain, false))
 	w.publish(domain)
 	stolen = 1
 	expect("--restart")
-	w.must(w.RotateDKIM(ctx, domain, false)) // the waiting keys are stolen too
+	testkit.Must(w.RotateDKIM(ctx, domain, false)) // the waiting keys are stolen too
 	w.publish(domain)
-	w.must(w.RotateDKIM(ctx, domain, false))
+	testkit.Must(w.RotateDKIM(ctx, domain, false))
 	expect("a stolen node had this DKIM key")
 	w.publish(domain)
 	expect("[]")

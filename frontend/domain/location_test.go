@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -16,13 +17,13 @@ func TestMovingDomainCausesNoWarning(t *testing.T) {
 	w := newWorld(t)
 	ctx := t.Context()
 	w.provider = Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
-	w.must(w.AddDomain(ctx, "example.net"))
-	w.must(w.AddDomain(ctx, "firm.example"))
+	testkit.Must(w.AddDomain(ctx, "example.net"))
+	testkit.Must(w.AddDomain(ctx, "firm.example"))
 	w.publish("example.net", "firm.example")
 	w.names.Add("firm.example. MX 1 old.example.")
 	for _, location := range []lookup.Location{lookup.Here, lookup.Elsewhere, lookup.Partly} {
-		w.must(w.SetLocation(ctx, "firm.example", location))
-		w.must(w.CheckRecords(ctx, "firm.example"))
+		testkit.Must(w.SetLocation(ctx, "firm.example", location))
+		testkit.Must(w.CheckRecords(ctx, "firm.example"))
 		if lines := w.ListDNSWarnings(); (len(lines) > 0) != (location == lookup.Here) {
 			t.Errorf("%v: %q", location, lines)
 		}
@@ -32,15 +33,15 @@ func TestMovingDomainCausesNoWarning(t *testing.T) {
 func TestOperatorCannotLocateCustomersDomain(t *testing.T) {
 	w := newWorld(t)
 	ctx := t.Context()
-	w.must(nil, w.Commit.AddDomain(ctx, "firm.example"))
-	w.must(nil, w.Commit.ChangeDomainSettings(ctx, "firm.example", func(s *lookup.DomainSettings) error {
+	testkit.NoError(t, w.Commit.AddDomain(ctx, "firm.example"))
+	testkit.NoError(t, w.Commit.ChangeDomainSettings(ctx, "firm.example", func(s *lookup.DomainSettings) error {
 		s.Owner = 7
 		return nil
 	}))
 	if _, err := w.SetLocation(ctx, "firm.example", lookup.Elsewhere); !errors.Is(err, mailstore.ErrNotPermitted) {
 		t.Errorf("SetLocation: %v", err)
 	}
-	w.must(w.AttachRelay(ctx, "firm.example", func() error { return nil }))
+	testkit.Must(w.AttachRelay(ctx, "firm.example", func() error { return nil }))
 	if location, err := w.Lookup.LocateDomain("firm.example"); err != nil || location != lookup.Here {
 		t.Errorf("the domain is %v, %v", location, err)
 	}
@@ -69,8 +70,8 @@ func TestStoredLocations(t *testing.T) {
 func TestNewDomainInheritsNoLocation(t *testing.T) {
 	w := newWorld(t)
 	ctx := t.Context()
-	w.must(nil, w.storeLocation(ctx, "firm.example", lookup.Elsewhere)) // as an interrupted removal leaves it
-	w.must(w.AddDomain(ctx, "firm.example"))
+	testkit.NoError(t, w.storeLocation(ctx, "firm.example", lookup.Elsewhere)) // as an interrupted removal leaves it
+	testkit.Must(w.AddDomain(ctx, "firm.example"))
 	if location, err := w.Lookup.LocateDomain("firm.example"); err != nil || location != lookup.Here {
 		t.Errorf("the domain is %v, %v", location, err)
 	}
@@ -79,7 +80,7 @@ func TestNewDomainInheritsNoLocation(t *testing.T) {
 func TestClusterHosts(t *testing.T) {
 	w := newWorld(t)
 	w.provider = Provider{MailHost: "mail.example.net", FormerHosts: []string{"former.example.net"}}
-	w.must(nil, commit.SetRecord(t.Context(), w.Commit, nodesRecord, knownNodes{
+	testkit.NoError(t, commit.SetRecord(t.Context(), w.Commit, nodesRecord, knownNodes{
 		Members: map[string]zone.Node{"2": {Host: "member.example.net"}},
 		Former:  []zone.Node{{Host: "removed.example.net"}},
 	}))

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/zone"
@@ -18,9 +19,7 @@ import (
 
 func TestHostRecords(t *testing.T) {
 	resolver, err := dns.New(dnstest.Start(t, "example.net A 192.0.2.2\nnat.example.net A 192.0.2.3\nv6.example.net AAAA 2001:db8::3\nv6.example.net A 192.0.2.99\n").Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	node := func(host, source, hello6 string) zone.Node {
 		var address netip.Addr
 		if source != "" {
@@ -36,9 +35,7 @@ func TestHostRecords(t *testing.T) {
 		node("short", "", "short"),
 	} {
 		h, err := resolveNode(t.Context(), resolver, n)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.Hosts = append(c.Hosts, h)
 	}
 	z := c.Build("example.net", nil)
@@ -71,14 +68,10 @@ func TestRotationWithoutKeys(t *testing.T) {
 		NewDKIM:  func(time.Time) (*sign.Pair, error) { return pair, nil },
 		Resolver: func() (*dns.Resolver, error) { return dns.New(names.Addr) },
 	}
-	if err := store.Commit.AddDomain(ctx, domain); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, store.Commit.AddDomain(ctx, domain))
 	read := func() domainKeys {
 		k, err := s.readKeys(ctx, domain)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return k
 	}
 	stale := read()
@@ -104,9 +97,7 @@ func TestRotationWithoutKeys(t *testing.T) {
 	if err := s.writeKeys(ctx, stale); !errors.Is(err, mailstore.ErrConflict) || read().Active == nil {
 		t.Errorf("a concurrent command overwrote the keys: %v", err)
 	}
-	if err := store.Commit.RemoveDomain(ctx, domain); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, store.Commit.RemoveDomain(ctx, domain))
 	if keys, err := store.Lookup.DomainKeys(domain); keys != nil || err != nil {
 		t.Errorf("after removal: %q, %v", keys, err)
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Shared mailboxes are read for the patterns that may match them.
@@ -300,18 +301,12 @@ func TestOwnerGoes(t *testing.T) {
 	alice, bob := k.shareTeam("lrswi")
 	alice.fill("Team", 1)
 	bob.ok(`SELECT "` + teamOfAlice + `"`)
-	if err := k.stack.Commit.SuspendAccount(t.Context(), k.alice); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, k.stack.Commit.SuspendAccount(t.Context(), k.alice))
 	bob.ok("FETCH 1 BODY.PEEK[]")
 	bob.gets("STORE 1 +FLAGS (\\Flagged)", "NO [NOPERM]")
-	if err := k.stack.Commit.ResumeAccount(t.Context(), k.alice); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, k.stack.Commit.ResumeAccount(t.Context(), k.alice))
 	bob.ok("STORE 1 +FLAGS (\\Flagged)")
-	if err := k.stack.Commit.CloseAccount(t.Context(), k.alice); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, k.stack.Commit.CloseAccount(t.Context(), k.alice))
 	for s := ""; !strings.HasPrefix(s, "* BYE"); s = bob.line() {
 		if s == "" {
 			bob.send("x NOOP\r\n")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -188,9 +189,7 @@ func TestEmptyAppendToFullAccount(t *testing.T) {
 	k := newKit(t, nil)
 	alice := k.login("alice")
 	alice.fill("INBOX", 1)
-	if err := k.stack.Commit.SetQuota(t.Context(), k.alice, 0, 1); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, k.stack.Commit.SetQuota(t.Context(), k.alice, 0, 1))
 	if got := alice.pipeline("APPEND INBOX {0+}\r\n")[0].tagged; !strings.Contains(got, "Message is empty") {
 		t.Errorf("the answer is %q", got)
 	}

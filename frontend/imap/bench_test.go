@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // filled returns a client on a mailbox with n messages, about as large as
@@ -50,9 +52,7 @@ func (c *client) drain(tag string) int64 {
 
 func BenchmarkFetch10k(b *testing.B) {
 	_, c := filled(b, 10000)
-	if err := c.conn.SetReadDeadline(time.Time{}); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, c.conn.SetReadDeadline(time.Time{}))
 	for _, items := range []string{"(UID FLAGS)", "ENVELOPE", "BODYSTRUCTURE", "BODY.PEEK[HEADER.FIELDS (From To Subject Date Message-ID)]",
 		"BODY.PEEK[HEADER.FIELDS (From X-Mailer)]", "BODY.PEEK[]"} {
 		b.Run(items, func(b *testing.B) {
@@ -67,9 +67,7 @@ func BenchmarkFetch10k(b *testing.B) {
 
 func BenchmarkSearch10k(b *testing.B) {
 	_, c := filled(b, 10000)
-	if err := c.conn.SetReadDeadline(time.Time{}); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, c.conn.SetReadDeadline(time.Time{}))
 	for _, key := range []string{"ALL", "UNSEEN", "SUBJECT \"number 77\"", "TEXT \"not to be found\""} {
 		b.Run(key, func(b *testing.B) {
 			b.ReportAllocs()
@@ -138,9 +136,7 @@ func BenchmarkIdleMemory(b *testing.B) {
 	before := measure()
 	for range n {
 		conn, err := tls.Dial("tcp", k.addr, cl)
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 		conns = append(conns, conn)
 		if _, err := io.WriteString(conn, "a LOGIN alice@example.org secret\r\nb SELECT INBOX\r\nc IDLE\r\n"); err != nil {
 			b.Fatal(err)
@@ -148,9 +144,7 @@ func BenchmarkIdleMemory(b *testing.B) {
 		one := make([]byte, 4096)
 		for seen := ""; !strings.Contains(seen, "+ idling"); {
 			m, err := conn.Read(one)
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			seen += string(one[:m])
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
@@ -58,7 +58,7 @@ func TestHeavySearchIsDelayed(t *testing.T) {
 
 // Every command that can make a log entry waits while its account has had too much of the log.
 func TestAllChangesWaitForTheLog(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for _, command := range []string{
 		"DELETE Absent",
 		"RENAME Absent Other",
@@ -106,9 +106,7 @@ func TestOversizeIsPerAccount(t *testing.T) {
 	}
 	for _, s := range []*clientSession{&sessions[0], &sessions[2]} {
 		release, err := s.reserveMemory(t.Context(), maxOversize)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer release()
 		if sessions[1].usage.oversize.TryAcquire(1) {
 			t.Error("the account may hold a second message")

@@ -13,6 +13,7 @@ import (
 
 	goimap "github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
@@ -37,12 +38,8 @@ func TestAnswers(t *testing.T) {
 	}{errors.New("something else"), "SERVERBUG", "Internal error"}) {
 		var out bytes.Buffer
 		s := &clientSession{srv: k.srv, w: imapwire.NewWriter(&out)}
-		if err := s.replyError("a", "X", fmt.Errorf("inside: %w", a.err)); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.w.Flush(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.replyError("a", "X", fmt.Errorf("inside: %w", a.err)))
+		testkit.NoError(t, s.w.Flush())
 		want := "a NO " + a.text + "\r\n"
 		if a.code != "" {
 			want = "a NO [" + string(a.code) + "] " + a.text + "\r\n"
@@ -58,9 +55,7 @@ func TestAnswers(t *testing.T) {
 func codesOf(t *testing.T) []string {
 	t.Helper()
 	files, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	code := regexp.MustCompile(`goimap\.ResponseCode(?:(\w+)| = "([A-Z-]+)")`)
 	var all []string
 	for _, f := range files {
@@ -68,9 +63,7 @@ func codesOf(t *testing.T) []string {
 			continue
 		}
 		text, err := os.ReadFile(f)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, m := range code.FindAllStringSubmatch(string(text), -1) {
 			switch m[1] {
 			case "NoPrivate", "TooMany": // arguments of METADATA
@@ -88,15 +81,11 @@ func codesOf(t *testing.T) []string {
 // TestResponseCodes: each response code that is sent is in a story.
 func TestResponseCodes(t *testing.T) {
 	stories, err := filepath.Glob("testdata/*.story")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var reported strings.Builder
 	for _, f := range stories {
 		b, err := os.ReadFile(f)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		reported.Write(b)
 	}
 	codes := codesOf(t)

@@ -12,6 +12,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // squeezed is a client's end of a compressed connection, made of Go's library.
@@ -27,9 +29,7 @@ type squeezed struct {
 func squeeze(t testing.TB, conn net.Conn) *squeezed {
 	out := bufio.NewWriterSize(conn, 16<<10)
 	w, err := flate.NewWriter(out, flate.DefaultCompression)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return &squeezed{Conn: conn, r: flate.NewReader(conn), w: w, out: out}
 }
 
@@ -63,9 +63,7 @@ func TestCompress(t *testing.T) {
 		if secure {
 			c.ok("STARTTLS")
 			conn := tls.Client(c.conn, tlsClient)
-			if err := conn.Handshake(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, conn.Handshake())
 			c = k.wrap(conn)
 		}
 		if caps := c.ok("CAPABILITY"); strings.Contains(caps[0], "COMPRESS") {
@@ -126,18 +124,14 @@ func TestCompress(t *testing.T) {
 // answered at once.
 func TestCompressPartial(t *testing.T) {
 	text, err := os.ReadFile("testdata/partial.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	k := newKit(t, nil)
 	c := k.login("alice")
 	plain := c.conn
 	c.compress()
 	for i, line := range strings.Fields(string(text)) {
 		b, err := hex.DecodeString(line)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := plain.Write(b); err != nil {
 			t.Fatal(err)
 		}
@@ -211,9 +205,7 @@ func TestCompressLimits(t *testing.T) {
 	}()
 	for {
 		s, err := c.read()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if s == "* BYE Command too long" {
 			break
 		}

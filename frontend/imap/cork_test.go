@@ -7,6 +7,8 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // countingConn counts writes.
@@ -50,12 +52,8 @@ func TestCork(t *testing.T) {
 		failed <- s.conn.Close()
 	}()
 	got, err := io.ReadAll(c)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := <-failed; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, <-failed)
 	if !bytes.Equal(got, bytes.Repeat(append(bytes.Clone(want), "small"...), pieces)) {
 		t.Errorf("%d octets came, want %d", len(got), pieces*(len(want)+5))
 	}
@@ -72,9 +70,7 @@ func TestCork(t *testing.T) {
 func TestCorkBroken(t *testing.T) {
 	a, b := net.Pipe()
 	under := &cork{Conn: a}
-	if err := b.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, b.Close())
 	s := &clientSession{conn: under, cork: under}
 	if _, err := s.writeOutput(make([]byte, outputPiece)); err == nil {
 		t.Error("written to nobody")

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session/auth"
 )
@@ -178,9 +178,7 @@ func TestLongSASL(t *testing.T) {
 func TestRealLogin(t *testing.T) {
 	k := newKit(t, nil)
 	a, err := auth.New(k.stack.Lookup, 2, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	k.serve(func(c *Config) { c.Logins.Auth = a }, false)
 	c := k.dial()
 	c.line()
@@ -239,7 +237,7 @@ func TestIdleEnds(t *testing.T) {
 		c.conn.Close()
 		<-done
 	}
-	waittest.Until(t, clientWait, "sessions go on", func() bool { return k.srv.Stats().Open == 0 })
+	testkit.WaitUntil(t, clientWait, "sessions go on", func() bool { return k.srv.Stats().Open == 0 })
 }
 
 // The memory for messages on their way in is bounded over all connections, and
@@ -255,12 +253,12 @@ func TestAppendMemory(t *testing.T) {
 	}
 	b.gets("APPEND INBOX {600}", "NO [LIMIT]")
 	a.conn.Close()
-	waittest.Until(t, clientWait, "memory is kept", func() bool { return k.srv.Stats().Open == 1 })
+	testkit.WaitUntil(t, clientWait, "memory is kept", func() bool { return k.srv.Stats().Open == 1 })
 	raw := strings.Repeat("x", 999) + "\n"
 	for range 3 {
 		b.ok(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw))
 		b.gets(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s garbage", len(raw), raw), "BAD")
 		b.gets(fmt.Sprintf("APPEND nosuch {%d+}\r\n%s", len(raw), raw), "NO [TRYCREATE]")
 	}
-	waittest.Until(t, clientWait, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
+	testkit.WaitUntil(t, clientWait, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
 }

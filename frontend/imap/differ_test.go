@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -60,7 +60,7 @@ func kept(raw []byte) []byte {
 // TestDiffer: what FETCH and SEARCH say of hostile messages is what Dovecot
 // says, or a difference that differences lists with its reason.
 func TestDiffer(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("short")
 	}
@@ -98,9 +98,7 @@ func TestDiffer(t *testing.T) {
 		}
 		d.raw, d.when = append(d.raw, whole), append(d.when, when)
 		if *differKeep != "" {
-			if err := os.WriteFile(fmt.Sprintf("%s/%d.eml", *differKeep, n+1), whole, 0o644); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, os.WriteFile(fmt.Sprintf("%s/%d.eml", *differKeep, n+1), whole, 0o644))
 		}
 	}
 	d.ours.ok("SELECT INBOX")
@@ -143,9 +141,7 @@ func TestDiffer(t *testing.T) {
 // and no other.
 func TestDifferences(t *testing.T) {
 	text, err := os.ReadFile("../../docs/imap.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	listed := map[string]bool{}
 	_, table, _ := strings.Cut(string(text), "## Differences from Dovecot")
 	for line := range strings.Lines(table) {
@@ -312,9 +308,7 @@ func (d *differ) message(seq int) {
 		x.path = nil
 		for _, n := range strings.Split(p.number, ".") {
 			i, err := strconv.Atoi(n)
-			if err != nil {
-				d.t.Fatal(err)
-			}
+			testkit.NoError(d.t, err)
 			x.path = append(x.path, i)
 		}
 		i, ok := x.index.Find(x.path)

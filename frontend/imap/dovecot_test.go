@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pipe is a net.Conn on the standard streams of a process.
@@ -57,19 +57,13 @@ func newDovecot(t *testing.T) *dovecotHome {
 		uid, gid = 65534, 65534 // it refuses to work for root
 	}
 	for d := dir; len(d) > len(os.TempDir()); d = filepath.Dir(d) {
-		if err := os.Chmod(d, 0o755); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.Chmod(d, 0o755))
 	}
-	if err := os.Chown(dir, uid, gid); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Chown(dir, uid, gid))
 	conf := filepath.Join(dir, "conf")
 	text := fmt.Sprintf("log_path = %[1]s/log\nbase_dir = %[1]s\nmail_location = sdbox:%[1]s/mail\nfirst_valid_uid = 1\nfirst_valid_gid = 1\n"+
 		"mail_uid = %[2]d\nmail_gid = %[3]d\nnamespace inbox {\n  inbox = yes\n  separator = /\n}\n", dir, uid, gid)
-	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(conf, []byte(text), 0o644))
 	return &dovecotHome{t: t, dir: dir, conf: conf}
 }
 
@@ -80,16 +74,10 @@ func (d *dovecotHome) dial() *client {
 	cmd := exec.CommandContext(t.Context(), dovecotIMAP, "-c", d.conf)
 	cmd.Env = []string{"HOME=" + d.dir, "USER=x", "TZ=UTC"}
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, cmd.Start())
 	c := &client{t: t, conn: pipe{Reader: out, WriteCloser: in}, foreign: true, log: func(string) {}}
 	c.r = bufio.NewReader(out)
 	t.Cleanup(func() {
@@ -188,7 +176,7 @@ func (g *mailings) next() string {
 
 // TestAgainstDovecot: SORT and THREAD say what Dovecot's say.
 func TestAgainstDovecot(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("short")
 	}

@@ -4,15 +4,15 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestExtensionTable: docs/imap.md says of each capability whether the server announces
 // it, and leaves none out.
 func TestExtensionTable(t *testing.T) {
 	text, err := os.ReadFile("../../docs/imap.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	said := map[string]string{}
 	for line := range strings.Lines(string(text)) {
 		cells := strings.Split(strings.TrimSpace(line), "|")

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -187,7 +187,7 @@ func TestStalledFetchLeavesMailUnread(t *testing.T) {
 			return nil
 		})
 		c.send(commands)
-		waittest.Until(t, time.Minute, "the unsent messages to be unread", func() bool { return commits.Load() > 1 && isUnread(5) })
+		testkit.WaitUntil(t, time.Minute, "the unsent messages to be unread", func() bool { return commits.Load() > 1 && isUnread(5) })
 
 		stalled := k.login("alice")
 		stalled.ok("SELECT INBOX (CONDSTORE)")

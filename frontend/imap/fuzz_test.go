@@ -7,6 +7,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // FuzzSession throws input at a session in each state. Whatever it is, the
@@ -55,9 +57,7 @@ func FuzzSession(f *testing.F) {
 			if errors.Is(err, errGone) || errors.Is(err, io.EOF) {
 				break
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if !strings.HasPrefix(s, "* ") && !strings.HasPrefix(s, "+ ") && !strings.Contains(s, " OK ") && !strings.Contains(s, " NO ") && !strings.Contains(s, " BAD ") {
 				t.Fatalf("not a response: %q", s)
 			}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -85,7 +85,7 @@ func strangeLetter(rnd *rand.Rand) string {
 
 // TestIndexTwin: with the index a search finds what it finds by reading.
 func TestIndexTwin(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	rnd := rand.New(rand.NewPCG(5, 5))
 	k := newKitWith(t, indexed, nil)
 	c := k.login("alice")

@@ -8,6 +8,8 @@ import (
 
 	goimap "github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestClient drives the server with a client library that parses every
@@ -24,21 +26,13 @@ func TestClient(t *testing.T) {
 			},
 		},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(c.Login("alice@example.org", "secret").Wait())
-	must(c.Create("Work/Ünïcode & more", nil).Wait())
-	must(c.Subscribe("Work/Ünïcode & more").Wait())
+	testkit.NoError(t, c.Login("alice@example.org", "secret").Wait())
+	testkit.NoError(t, c.Create("Work/Ünïcode & more", nil).Wait())
+	testkit.NoError(t, c.Subscribe("Work/Ünïcode & more").Wait())
 	boxes, err := c.List("", "*", &goimap.ListOptions{ReturnStatus: &goimap.StatusOptions{NumMessages: true, UIDNext: true, UIDValidity: true, NumUnseen: true}}).Collect()
-	must(err)
+	testkit.NoError(t, err)
 	names := map[string]bool{}
 	for _, b := range boxes {
 		names[b.Mailbox] = true
@@ -55,16 +49,16 @@ func TestClient(t *testing.T) {
 	for range 3 {
 		a := c.Append("INBOX", int64(len(raw)), &goimap.AppendOptions{Flags: []goimap.Flag{goimap.FlagFlagged}, Time: time.Unix(1700000000, 0)})
 		_, err := io.WriteString(a, raw)
-		must(err)
-		must(a.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, a.Close())
 		d, err := a.Wait()
-		must(err)
+		testkit.NoError(t, err)
 		if d.UID == 0 || d.UIDValidity == 0 {
 			t.Error(d)
 		}
 	}
 	sel, err := c.Select("INBOX", &goimap.SelectOptions{CondStore: true}).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if sel.NumMessages != 3 || sel.UIDNext != 4 || sel.HighestModSeq == 0 {
 		t.Errorf("%+v", sel)
 	}
@@ -75,7 +69,7 @@ func TestClient(t *testing.T) {
 		BodySection:   []*goimap.FetchItemBodySection{{Peek: true}, {Part: []int{2}, Peek: true}, {Specifier: goimap.PartSpecifierHeader, HeaderFields: []string{"Subject"}, Peek: true}},
 		BinarySection: []*goimap.FetchItemBinarySection{{Part: []int{1}, Peek: true}}, BinarySectionSize: []*goimap.FetchItemBinarySectionSize{{Part: []int{1}}},
 	}).Collect()
-	must(err)
+	testkit.NoError(t, err)
 	for _, m := range msgs {
 		e := m.Envelope
 		if e.Subject != "grüße" || len(e.To) != 5 || e.From[0].Name != `A "B" C` || e.MessageID != "x@example.org" {
@@ -91,30 +85,30 @@ func TestClient(t *testing.T) {
 			t.Error(m.InternalDate, m.ModSeq)
 		}
 	}
-	must(c.Store(goimap.UIDSetNum(1), &goimap.StoreFlags{Op: goimap.StoreFlagsAdd, Flags: []goimap.Flag{goimap.FlagSeen, "$Forwarded"}}, &goimap.StoreOptions{UnchangedSince: 9999}).Close())
+	testkit.NoError(t, c.Store(goimap.UIDSetNum(1), &goimap.StoreFlags{Op: goimap.StoreFlagsAdd, Flags: []goimap.Flag{goimap.FlagSeen, "$Forwarded"}}, &goimap.StoreOptions{UnchangedSince: 9999}).Close())
 	found, err := c.UIDSearch(&goimap.SearchCriteria{Flag: []goimap.Flag{goimap.FlagSeen}, Text: []string{"hello"}}, &goimap.SearchOptions{ReturnAll: true, ReturnCount: true, ReturnMin: true}).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if found.Count != 1 || found.Min != 1 {
 		t.Errorf("%+v", found)
 	}
 	cp, err := c.Copy(goimap.UIDSetNum(1, 2), "Work").Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if cp.SourceUIDs.String() != "1:2" || cp.DestUIDs.String() != "1:2" {
 		t.Errorf("%+v", cp)
 	}
 	mv, err := c.Move(goimap.UIDSetNum(3), "Trash").Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if mv.DestUIDs.(goimap.UIDSet).String() != "1" {
 		t.Errorf("%+v", mv)
 	}
-	must(c.Store(goimap.UIDSetNum(2), &goimap.StoreFlags{Op: goimap.StoreFlagsAdd, Flags: []goimap.Flag{goimap.FlagDeleted}, Silent: true}, nil).Close())
+	testkit.NoError(t, c.Store(goimap.UIDSetNum(2), &goimap.StoreFlags{Op: goimap.StoreFlagsAdd, Flags: []goimap.Flag{goimap.FlagDeleted}, Silent: true}, nil).Close())
 	gone, err := c.UIDExpunge(goimap.UIDSetNum(2)).Collect()
-	must(err)
+	testkit.NoError(t, err)
 	if len(gone) != 1 || gone[0] != 2 {
 		t.Error(gone)
 	}
 	st, err := c.Status("Work", &goimap.StatusOptions{NumMessages: true, Size: true, HighestModSeq: true, NumDeleted: true}).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if *st.NumMessages != 2 || *st.Size != int64(2*len(raw)) {
 		t.Errorf("%+v", st)
 	}
@@ -122,7 +116,7 @@ func TestClient(t *testing.T) {
 		<-exists
 	}
 	idle, err := c.Idle()
-	must(err)
+	testkit.NoError(t, err)
 	k.deliver("INBOX", "Subject: new\r\n\r\nnew\r\n")
 	select {
 	case n := <-exists:
@@ -132,17 +126,17 @@ func TestClient(t *testing.T) {
 	case <-time.After(clientWait):
 		t.Error("nothing came")
 	}
-	must(idle.Close())
-	must(idle.Wait())
-	must(c.Rename("Work", "Play", nil).Wait())
-	must(c.Unselect().Wait())
-	must(c.Delete("Play").Wait())
+	testkit.NoError(t, idle.Close())
+	testkit.NoError(t, idle.Wait())
+	testkit.NoError(t, c.Rename("Work", "Play", nil).Wait())
+	testkit.NoError(t, c.Unselect().Wait())
+	testkit.NoError(t, c.Delete("Play").Wait())
 	id, err := c.ID(&goimap.IDData{Name: "test"}).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if !strings.EqualFold(id.Name, "altmail") {
 		t.Error(id)
 	}
-	must(c.Logout().Wait())
+	testkit.NoError(t, c.Logout().Wait())
 }
 
 // An IMAP4rev2 session of the same library.
@@ -150,33 +144,25 @@ func TestClientRev2(t *testing.T) {
 	k := newKit(t, nil)
 	k.deliver("INBOX", "Subject: x\r\n\r\nx\r\n")
 	c, err := imapclient.DialInsecure(k.addr, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(c.Login("alice@example.org", "secret").Wait())
+	testkit.NoError(t, c.Login("alice@example.org", "secret").Wait())
 	_, err = c.Enable(goimap.CapIMAP4rev2).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	sel, err := c.Select("INBOX", nil).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if sel.NumMessages != 1 {
 		t.Errorf("%+v", sel)
 	}
 	r, err := c.Search(&goimap.SearchCriteria{NotFlag: []goimap.Flag{goimap.FlagSeen}}, nil).Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if len(r.AllSeqNums()) != 1 {
 		t.Errorf("%+v", r)
 	}
 	ns, err := c.Namespace().Wait()
-	must(err)
+	testkit.NoError(t, err)
 	if len(ns.Personal) != 1 || ns.Personal[0].Delim != '/' {
 		t.Errorf("%+v", ns)
 	}
-	must(c.Logout().Wait())
+	testkit.NoError(t, c.Logout().Wait())
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/storetest"
@@ -15,9 +16,7 @@ import (
 func TestLockedMail(t *testing.T) {
 	k := newKitWith(t, storetest.Options{Extract: fulltext.Extract}, func(c *Config) {
 		a, err := auth.New(c.Lookup, 2, nil, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.Logins.Auth = a
 	})
 	const mail = "From: Bo <bo@example.org>\r\nSubject: sea chest\r\n\r\nunder the mat\r\n"

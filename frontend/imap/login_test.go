@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/trace/maillog"
@@ -40,9 +40,7 @@ func TestLoginTakenBack(t *testing.T) {
 			var k *kit
 			k = newKit(t, func(c *Config) {
 				a, err := auth.New(c.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				c.Logins.Auth = slowAuth{a, func() {
 					if err := change(k); err != nil {
 						t.Error(err)
@@ -74,15 +72,13 @@ func (s *Server) connections(a mailstore.AccountID) int {
 // Every login leaves one line in the mail log, and an outage is not reported as a
 // wrong password.
 func TestLoginLog(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	var out strings.Builder
 	log := maillog.New(&out, maillog.Plain, nil)
 	k := newKit(t, nil)
 	behind(k, func(c *Config) {
 		a, err := auth.New(c.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.Logins.Auth, c.Logins.Throttle, c.Logins.MailLog = a, auth.NewThrottle(nil), log
 	}, false)
 	c := k.through("192.0.2.1")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -19,9 +20,7 @@ func TestLostBody(t *testing.T) {
 	// Its summary has no room for all who got it.
 	k.deliver("INBOX", "Subject: one\r\nTo: "+strings.Repeat("x@example.org, ", 1000)+"\r\n\r\nword\r\n")
 	m, _ := k.stack.MailState(group)
-	if err := m.LiveBodies(func(r cluster.BodyRef) error { store.Lose(r.ID); k.stack.RecordLost(group, r.ID); return nil }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, m.LiveBodies(func(r cluster.BodyRef) error { store.Lose(r.ID); k.stack.RecordLost(group, r.ID); return nil }))
 	k.deliver("INBOX", "Subject: two\r\n\r\nword\r\n")
 	k.deliver("INBOX", "Subject: three\r\n\r\nother\r\n")
 	c := k.login("alice")
@@ -86,9 +85,7 @@ func TestTemporaryOmissionIsReported(t *testing.T) {
 	for _, errs := range [][]error{{mailstore.ErrBucket, mailstore.ErrLost}, {mailstore.ErrLost, mailstore.ErrBucket}} {
 		var b fetchBatch
 		for _, cause := range errs {
-			if err := b.skipUnreadable(cause); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, b.skipUnreadable(cause))
 		}
 		if b.damaged != mailstore.ErrBucket {
 			t.Errorf("after %q: got %v", errs, b.damaged)

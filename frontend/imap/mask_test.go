@@ -5,15 +5,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestMask(t *testing.T) {
 	k := newKit(t, nil)
 	set := func(caps ...string) {
 		t.Helper()
-		if err := k.stack.Commit.SetMask(context.Background(), k.alice, caps); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, k.stack.Commit.SetMask(context.Background(), k.alice, caps))
 	}
 	caps := func(user string) []string {
 		t.Helper()

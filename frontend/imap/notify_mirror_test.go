@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // overview is a client's picture of all mailboxes, built from NOTIFY responses.
@@ -94,7 +94,7 @@ func (c *client) overview(t *testing.T) *overview {
 // A client that relies only on NOTIFY has the correct mailboxes and names, whatever
 // another client does between updates.
 func TestNotifyMirror(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	seed := rand.Uint64()
 	t.Log("seed", seed)
 	k := newKit(t, nil)

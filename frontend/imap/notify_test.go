@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -24,9 +25,7 @@ func TestNotifyEnds(t *testing.T) {
 	c.ok("NOTIFY SET (INBOXES (MessageNew MessageExpunge))")
 	ctx, cancel := context.WithTimeout(context.Background(), clientWait)
 	defer cancel()
-	if err := k.srv.conns.Shutdown(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, k.srv.conns.Shutdown(ctx))
 	c.closed("* OK Server is shutting down, connect again")
 
 	k = newKit(t, func(c *Config) { c.Limits.Idle = 50 * time.Millisecond })

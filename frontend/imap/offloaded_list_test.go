@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 	"altmail.se/altmail/mailstore/storetest"
@@ -133,13 +133,11 @@ func TestListsNeedNoBucket(t *testing.T) {
 // TestListsOfLockedMailNeedNoBucket offloads mail that no node can open. The lock has also
 // replaced the keys of the account.
 func TestListsOfLockedMailNeedNoBucket(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	k := newKit(t, func(c *Config) {
 		a, err := auth.New(c.Lookup, 2, nil, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.Logins.Auth = a
 	})
 	keyless := k.login("alice")

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -202,13 +202,11 @@ func TestScatteredReadsTakeOneRequestEach(t *testing.T) {
 // TestReadAheadOfLockedMail checks that the bodies which the owner's session has read ahead are of
 // no use to a session without the key.
 func TestReadAheadOfLockedMail(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	k := newKit(t, func(c *Config) {
 		a, err := auth.New(c.Lookup, 2, nil, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.Logins.Auth = a
 	})
 	for uid := 1; uid <= 4; uid++ {

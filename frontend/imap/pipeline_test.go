@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -126,9 +126,7 @@ func TestLoginReadIndexes(t *testing.T) {
 		var k *kit
 		k = newKit(t, func(c *Config) {
 			a, err := auth.New(c.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			c.Logins.Confirm, c.Logins.Auth = a.Confirm, slowAuth{a, func() {
 				if kick {
 					k.srv.conns.Kick(func(i SessionInfo) bool { return i.Account == k.alice })
@@ -268,9 +266,7 @@ func TestEndlessPipeline(t *testing.T) {
 			t.Fatal(tagged)
 		}
 	}
-	if err := <-sent; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-sent)
 	if m, n := mostMemory.Load(), mostCommands.Load(); m > memory/16+2*size || n < 2 || n > maxPipelineCommands {
 		t.Errorf("held up to %d bytes and committed up to %d commands at once", m, n)
 	}
@@ -337,7 +333,7 @@ func dumpMailboxes(c *client) (dump []string) {
 // another. The tagged responses and the mailboxes must be the same, and so must the fetched
 // data and the responses that number messages, map their UIDs or report stored flags.
 func TestPipelineMatchesOneByOne(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	k := newKit(t, nil)
 	accounts := 0

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -103,7 +103,7 @@ func (p *follower) idle(other func()) {
 // A client without QRESYNC knows every flag of every message after a NOOP, whatever
 // others did, also in the middle of its commands.
 func TestPlainClientsKeepUp(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	k := newKit(t, nil)
 	seed := rand.Uint64()
 	t.Log("seed", seed)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestInProgress: a long command says how far it is, ascending, below the
@@ -34,9 +36,7 @@ func TestInProgress(t *testing.T) {
 				continue
 			}
 			done, err := strconv.Atoi(m[2])
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if m[1] != fmt.Sprintf("t%d", c.n) || m[3] != strconv.Itoa(n) || done <= last || done >= n {
 				t.Errorf("%s: %s after %d", cmd, l, last)
 			}

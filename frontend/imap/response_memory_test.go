@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -16,14 +17,10 @@ func (k *kit) store(raw string) {
 	k.t.Helper()
 	x := message.Parse([]byte(raw))
 	summary, err := x.AppendBinary(nil)
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	testkit.NoError(k.t, err)
 	a := k.stack.Open(k.alice)
 	box, err := a.Mailbox("INBOX")
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	testkit.NoError(k.t, err)
 	m := commit.Message{Raw: []byte(raw), HeaderLen: x.HeaderLen, Summary: summary}
 	if _, err := k.stack.Commit.Append(k.t.Context(), a, box.ID, []commit.AppendMessage{{Message: m}}, 0); err != nil {
 		k.t.Fatal(err)
@@ -77,9 +74,7 @@ func (c *client) holdsLittle(cmd string) {
 	c.ok("SELECT INBOX")
 	before := liveBytes()
 	c.send("x " + cmd + "\r\n")
-	if err := c.conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
-		c.t.Fatal(err)
-	}
+	testkit.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(time.Minute)))
 	if b, err := c.r.Peek(9); string(b) != "* 1 FETCH" {
 		c.t.Fatalf("%q: %v", b, err)
 	}

@@ -13,6 +13,7 @@ import (
 	goimap "github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore"
@@ -32,13 +33,9 @@ func FuzzStructure(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		x := message.Parse(raw)
 		b, err := x.AppendBinary(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		y, err := message.Decode(b)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, enabled := range []string{"", "UTF8=ACCEPT", "IMAP4rev2"} {
 			checkIndexGrammar(t, x, enabled)
 			checkIndexGrammar(t, y, enabled)
@@ -78,13 +75,9 @@ func FuzzFetched(f *testing.F) {
 		c.ok("SELECT INBOX")
 	}
 	lib, err := imapclient.DialInsecure(k.addr, nil)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Cleanup(func() { lib.Close() })
-	if err := lib.Login("alice@example.org", "secret").Wait(); err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, lib.Login("alice@example.org", "secret").Wait())
 	if _, err := lib.Select("INBOX", nil).Wait(); err != nil {
 		f.Fatal(err)
 	}
@@ -151,9 +144,7 @@ func FuzzFetched(f *testing.F) {
 		plain.ok("STORE 1:* +FLAGS.SILENT (\\Deleted)")
 		plain.ok("EXPUNGE")
 		eight.ok("NOOP")
-		if err := lib.Noop().Wait(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, lib.Noop().Wait())
 	})
 }
 

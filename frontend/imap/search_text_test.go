@@ -14,7 +14,7 @@ import (
 	"golang.org/x/text/encoding/charmap"
 	"golang.org/x/text/encoding/unicode"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // generatedText is a message with one text.
@@ -58,9 +58,7 @@ func generateText(t *testing.T, rnd *rand.Rand) generatedText {
 		}
 	}
 	body, err := charset.encoding.NewEncoder().String(source)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	transfer, body := encodeBody(rnd, body)
 	const layout = "Content-Type: text/%s; charset=%s\r\nContent-Transfer-Encoding: %s\r\n\r\n%s"
 	return generatedText{fmt.Sprintf(layout, subtype, charset.label, transfer, body), decoded}
@@ -88,7 +86,7 @@ func encodeBody(rnd *rand.Rand, body string) (transfer, encoded string) {
 // With and without the index, a search gives the same answer. It has every message whose decoded text
 // contains the string.
 func TestSearchLosesNoSubstring(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	rnd := rand.New(rand.NewPCG(7, 7))
 	k := newKitWith(t, indexed, nil)
 	c := k.login("alice")

@@ -12,11 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -24,7 +22,7 @@ import (
 
 // testTLS returns a server's and a client's configuration.
 func testTLS() (server, cl *tls.Config) {
-	server = certtest.NewServerConfig("mail.example.org")
+	server = testkit.NewTLSConfig("mail.example.org")
 	pool := x509.NewCertPool()
 	pool.AddCert(server.Certificates[0].Leaf)
 	return server, &tls.Config{RootCAs: pool, ServerName: "mail.example.org"}
@@ -39,9 +37,7 @@ func (c *client) closed(bye string) {
 		if errors.Is(err, errGone) {
 			break
 		}
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		testkit.NoError(c.t, err)
 		last = s
 	}
 	if !strings.Contains(last, bye) {
@@ -61,9 +57,7 @@ func TestStartTLS(t *testing.T) {
 		t.Fatal(s)
 	}
 	conn := tls.Client(c.conn, cl)
-	if err := conn.Handshake(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, conn.Handshake())
 	secure := k.wrap(conn)
 	caps := secure.ok("CAPABILITY")
 	if len(caps) != 1 || strings.Contains(caps[0], "STARTTLS") || strings.Contains(caps[0], "LOGINDISABLED") || !strings.Contains(caps[0], "AUTH=SCRAM-SHA-256-PLUS") {
@@ -89,9 +83,7 @@ func TestImplicitTLS(t *testing.T) {
 	k := newKit(t, nil)
 	k.serve(func(c *Config) { c.TLS = server; c.AllowPlaintext = false }, true)
 	conn, err := tls.Dial("tcp", k.addr, cl)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := k.wrap(conn)
 	if s := c.line(); !strings.HasPrefix(s, "* OK [CAPABILITY ") || !strings.Contains(s, "AUTH=PLAIN") {
 		t.Fatal(s)
@@ -123,13 +115,9 @@ func TestSilentHandshake(t *testing.T) {
 	k := newKit(t, nil)
 	k.serve(func(c *Config) { c.TLS = server; c.Limits.Handshake = 50 * time.Millisecond }, true)
 	silent, err := net.Dial("tcp", k.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer silent.Close()
-	if err := silent.SetReadDeadline(time.Now().Add(clientWait)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, silent.SetReadDeadline(time.Now().Add(clientWait)))
 	if _, err := silent.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 		t.Fatal("a silent connection is kept", err)
 	}
@@ -140,9 +128,7 @@ func TestSilentHandshake(t *testing.T) {
 
 func (k *kit) wrapDial(t *testing.T, cl *tls.Config) *client {
 	conn, err := tls.Dial("tcp", k.addr, cl)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := k.wrap(conn)
 	c.line()
 	c.ok("LOGIN alice@example.org secret")
@@ -201,14 +187,14 @@ func TestDeadlines(t *testing.T) {
 			if c.bye != "" {
 				cl.closed(c.bye)
 			}
-			waittest.Until(t, clientWait, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
+			testkit.WaitUntil(t, clientWait, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
 		})
 	}
 }
 
 // An upload above the minimum rate is not cut off, however long it takes.
 func TestSlowUpload(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	k := newKit(t, func(c *Config) { c.Limits.Progress = 2 * time.Second })
 	c := k.login("alice")
 	c.send("a APPEND INBOX {20480}\r\n")
@@ -237,7 +223,7 @@ func TestClientThatDoesNotRead(t *testing.T) {
 	for range 10 {
 		c.send("f FETCH 1 BODY.PEEK[]\r\n")
 	}
-	waittest.Until(t, clientWait, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
+	testkit.WaitUntil(t, clientWait, "the session goes on", func() bool { return k.srv.Stats().Open == 0 })
 	if k.srv.Stats().Lost != 1 {
 		t.Error(k.srv.Stats())
 	}
@@ -304,7 +290,7 @@ func TestConnectionLimits(t *testing.T) {
 	k.dial().closed("Too many connections")
 	// One that ends makes room.
 	first.ok("LOGOUT")
-	waittest.Until(t, clientWait, "no room", func() bool { return k.srv.Stats().Open == 3 })
+	testkit.WaitUntil(t, clientWait, "no room", func() bool { return k.srv.Stats().Open == 3 })
 	k.login("alice")
 }
 
@@ -323,7 +309,7 @@ func TestRecent(t *testing.T) {
 	}
 	touched := func(from mailstore.UID) {
 		t.Helper()
-		waittest.Until(t, clientWait, "not touched", func() bool {
+		testkit.WaitUntil(t, clientWait, "not touched", func() bool {
 			box, err := k.stack.Open(k.alice).Mailbox("INBOX")
 			return err == nil && box.RecentFrom == from
 		})
@@ -379,7 +365,7 @@ func TestSearchEndsWithItsClient(t *testing.T) {
 	// Bounded by the keys: each looks through all of it.
 	c.send("s SEARCH" + strings.Repeat(" OR BODY nothing SUBJECT never", 40) + " BODY naught\r\n")
 	c.conn.Close()
-	waittest.Until(t, clientWait, "the search goes on", func() bool { return k.srv.Stats().Open == 0 })
+	testkit.WaitUntil(t, clientWait, "the search goes on", func() bool { return k.srv.Stats().Open == 0 })
 }
 
 // The throttle sees each attempt and its result.
@@ -411,7 +397,7 @@ func TestThrottle(t *testing.T) {
 
 // A throttled client is still notified of a shutdown.
 func TestShutdownEndsPause(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	th := auth.NewThrottle(nil)
 	k := newKit(t, nil)
 	behind(k, func(c *Config) { c.Logins.Throttle = th; c.Limits.BadLogins = 100 }, false)
@@ -422,7 +408,7 @@ func TestShutdownEndsPause(t *testing.T) {
 		c.gets(fmt.Sprint("LOGIN alice@example.org wrong", i), "NO [AUTHENTICATIONFAILED]")
 	}
 	c.send("a LOGIN alice@example.org secret\r\n")
-	waittest.Until(t, clientWait, "no pause", func() bool { return th.Stats().Delayed == 4 })
+	testkit.WaitUntil(t, clientWait, "no pause", func() bool { return th.Stats().Delayed == 4 })
 	begin := time.Now()
 	if err := k.srv.conns.Shutdown(context.Background()); err != nil {
 		t.Error(err)
@@ -457,9 +443,7 @@ func TestClosedAccount(t *testing.T) {
 	}
 	idle.send("a IDLE\r\n")
 	idle.line()
-	if err := k.stack.Commit.CloseAccount(context.Background(), k.alice); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, k.stack.Commit.CloseAccount(context.Background(), k.alice))
 	idle.closed("* BYE Selected mailbox is gone")
 	busy.send("a FETCH 1 BODY[]\r\n")
 	busy.closed("* BYE Selected mailbox is gone")

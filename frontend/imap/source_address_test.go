@@ -12,7 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/proxyproto"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -98,6 +98,6 @@ func TestConnectionsFromOnePlace(t *testing.T) {
 	one.ok("UNAUTHENTICATE")
 	k.through("192.0.2.1").closed("* BYE [LIMIT]")
 	one.ok("LOGOUT")
-	waittest.Until(t, clientWait, "no room", func() bool { return k.srv.Stats().Open == 3 })
+	testkit.WaitUntil(t, clientWait, "no room", func() bool { return k.srv.Stats().Open == 3 })
 	k.through("192.0.2.1").line()
 }

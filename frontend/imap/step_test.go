@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -15,9 +16,7 @@ func (k *kit) setStep(address string, step lookup.Step) {
 	if err == nil {
 		err = k.stack.Commit.ChangeAccount(k.t.Context(), i.ID, func(c *commit.AccountChange) error { c.Terms.Unpaid.Step = step; return nil })
 	}
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	testkit.NoError(k.t, err)
 }
 
 // No connection is ended here, as on a node that the request to disconnect misses.

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -105,9 +105,7 @@ func (k *kit) serve(set func(*Config), implicitTLS bool) {
 	srv := New(cfg)
 	k.srv = srv
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	testkit.NoError(k.t, err)
 	k.addr = l.Addr().String()
 	if k.listen != nil {
 		l = k.listen(l)
@@ -146,9 +144,7 @@ type client struct {
 func (k *kit) dialFor(t testing.TB) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", k.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return conn
 }
 
@@ -173,9 +169,7 @@ func (k *kit) login(user string) *client {
 func (c *client) send(s string) {
 	c.t.Helper()
 	c.grammar.recordInput(s)
-	if err := c.conn.SetWriteDeadline(time.Now().Add(clientWait)); err != nil {
-		c.t.Fatal(err)
-	}
+	testkit.NoError(c.t, c.conn.SetWriteDeadline(time.Now().Add(clientWait)))
 	if _, err := io.WriteString(c.conn, s); err != nil {
 		c.t.Fatal(err)
 	}
@@ -231,9 +225,7 @@ func (c *client) readUnchecked() (string, error) {
 func (c *client) line() string {
 	c.t.Helper()
 	s, err := c.read()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	testkit.NoError(c.t, err)
 	return s
 }
 
@@ -332,11 +324,9 @@ func TestStories(t *testing.T) {
 		t.Run(strings.TrimSuffix(filepath.Base(f), ".story"), func(t *testing.T) {
 			t.Parallel()
 			in, err := os.ReadFile(f)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			got := runStory(t, string(in))
-			a, b := strings.Split(got, "\n"), strings.Split(goldentest.Read(t, f, got), "\n")
+			a, b := strings.Split(got, "\n"), strings.Split(testkit.ReadGolden(t, f, got), "\n")
 			for i := range max(len(a), len(b)) {
 				if i >= len(a) || i >= len(b) || a[i] != b[i] {
 					t.Fatalf("line %d differs:\n got %s\nwant %s", i+1, at(a, i), at(b, i))
@@ -394,9 +384,7 @@ func runStory(t *testing.T, in string) string {
 			}
 			clients[name] = c
 			first, err := c.read()
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			c.log(first)
 		}
 		return c
@@ -509,21 +497,15 @@ func serverOption(t *testing.T, opt string) func(*Config) {
 		return func(c *Config) { c.StaleReads = true }
 	case "limit":
 		n, err := strconv.Atoi(arg)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return func(c *Config) { c.Limits.MessageSize = int64(n) }
 	case "messages":
 		n, err := strconv.Atoi(arg)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return func(c *Config) { c.Limits.MessagesPerCommand = n }
 	case "connections":
 		n, err := strconv.Atoi(arg)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return func(c *Config) { c.Conns.SetAccountLimit(n) }
 	}
 	t.Fatalf("no server option %q", opt)
@@ -537,24 +519,14 @@ func (k *kit) option(opt string) {
 	case "quota":
 		octets, messages, _ := strings.Cut(arg, " ")
 		n, err := strconv.ParseUint(octets, 10, 64)
-		if err != nil {
-			k.t.Fatal(err)
-		}
+		testkit.NoError(k.t, err)
 		m, err := strconv.ParseUint("0"+messages, 10, 64)
-		if err != nil {
-			k.t.Fatal(err)
-		}
-		if err := k.stack.Commit.SetQuota(context.Background(), k.alice, n, m); err != nil {
-			k.t.Fatal(err)
-		}
+		testkit.NoError(k.t, err)
+		testkit.NoError(k.t, k.stack.Commit.SetQuota(context.Background(), k.alice, n, m))
 	case "mask":
-		if err := k.stack.Commit.SetMask(context.Background(), k.alice, strings.Fields(arg)); err != nil {
-			k.t.Fatal(err)
-		}
+		testkit.NoError(k.t, k.stack.Commit.SetMask(context.Background(), k.alice, strings.Fields(arg)))
 	case "suspend":
-		if err := k.stack.Commit.SuspendAccount(context.Background(), k.alice); err != nil {
-			k.t.Fatal(err)
-		}
+		testkit.NoError(k.t, k.stack.Commit.SuspendAccount(context.Background(), k.alice))
 		k.auth.err = mailstore.ErrSuspended
 	case "unavailable", "available":
 		off := word == "unavailable"

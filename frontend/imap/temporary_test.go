@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -114,9 +115,7 @@ func TestFetchmailSkipsUnreadableMessage(t *testing.T) {
 				fail(k, &store, r.ID)
 				return nil
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			c := k.login("alice")
 			c.ok("SELECT INBOX")
 			got := c.gets("FETCH 1 RFC822.HEADER", "NO ")

@@ -6,8 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Unfinished APPENDs of the largest size do not keep anybody out.
@@ -33,7 +32,7 @@ func TestAppendRefusedHalfway(t *testing.T) {
 	command := fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw)
 	c.gets(command+" {10+}\r\nx LOGOUT\r\n", "NO [LIMIT]")
 	other.conn.Close()
-	waittest.Until(t, clientWait, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
+	testkit.WaitUntil(t, clientWait, "memory is kept", func() bool { return k.srv.AppendMemory().Used == 0 })
 	c.ok(command)
 	c.ok("SELECT INBOX")
 	if got := strings.Join(c.ok("FETCH 1:* BODY[]"), "\r\n"); strings.Count(got, "x LOGOUT") != 100_000 {
@@ -42,7 +41,7 @@ func TestAppendRefusedHalfway(t *testing.T) {
 }
 
 func TestAppendMinRate(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	k := newKit(t, func(c *Config) { c.Limits.Progress = 2 * time.Second })
 	c := k.login("alice")
 	c.send("a APPEND INBOX {1000000+}\r\n")

@@ -12,17 +12,15 @@ import (
 	"testing"
 
 	"github.com/emersion/go-msgauth/dkim"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestDKIMTolerance(t *testing.T) {
 	key, err := rsa.GenerateKey(rand.Reader, 1032) // its record needs padding
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	info, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b64 := base64.StdEncoding.EncodeToString
 	p, bodyHash := b64(info), sha256.Sum256([]byte("Text.\r\n"))
 	const usual = "v=1; a=rsa-sha256; d=a.example; s=s_1; h=From; bh=BH; b=SIG"
@@ -40,9 +38,7 @@ func TestDKIMTolerance(t *testing.T) {
 		field := "DKIM-Signature: " + strings.Replace(tags, "BH", b64(bodyHash[:]), 1)
 		digest := sha256.Sum256([]byte(from + strings.Replace(field, "=SIG", "=", 1)))
 		signature, err := rsa.SignPKCS1v15(nil, key, crypto.SHA256, digest[:])
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		raw := strings.Replace(field, "=SIG", "=\r\n\t"+b64(signature), 1) + "\r\n" + from + "\r\nText.\r\n"
 		if s := c.Check(t.Context(), Envelope{Client: client}, []byte(raw)).DKIM[0]; s.Status != want {
 			t.Errorf("%q with %q: got %s (%s), want %s", tags, records, s.Status, s.Reason, want)

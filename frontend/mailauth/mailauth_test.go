@@ -15,6 +15,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
@@ -31,9 +32,7 @@ func checker(t testing.TB, zone string) (*Checker, *dnstest.Server) {
 	t.Helper()
 	server := dnstest.Start(t, zone)
 	resolver, err := dns.New(server.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return New(Config{DNS: resolver, Timeout: time.Minute}), server
 }
 
@@ -45,9 +44,7 @@ func signed(t testing.TB, raw string, o dkim.SignOptions) string {
 	t.Helper()
 	o.Signer, o.Selector = testKey, "s"
 	var b bytes.Buffer
-	if err := dkim.Sign(&b, strings.NewReader(raw), &o); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, dkim.Sign(&b, strings.NewReader(raw), &o))
 	return b.String()
 }
 
@@ -277,14 +274,10 @@ func TestTrustedClientsCauseNoQuery(t *testing.T) {
 
 func TestSilentServer(t *testing.T) {
 	silent, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer silent.Close()
 	resolver, err := dns.New(silent.LocalAddr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := New(Config{DNS: resolver, Timeout: 10 * time.Millisecond})
 	r := c.Check(t.Context(), Envelope{Client: client, Helo: "x", From: "a@a.example"}, []byte(signed(t, mailFrom("a.example"), dkim.SignOptions{Domain: "a.example"})))
 	counts := c.Counts()

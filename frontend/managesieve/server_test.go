@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -74,13 +74,13 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 		Conns:  session.New(2, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
-		TLS: certtest.NewServerConfig(),
+		TLS: testkit.NewTLSConfig(),
 	})
 	for _, change := range changes {
 		change(&k.srv.cfg)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	k.must(err)
+	testkit.NoError(t, err)
 	k.addr = l.Addr().String()
 	done := make(chan error, 1)
 	l = admissiontest.NewGate(4, 4).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
@@ -96,13 +96,6 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	return k
 }
 
-func (k *kit) must(err error) {
-	k.t.Helper()
-	if err != nil {
-		k.t.Fatal(err)
-	}
-}
-
 type client struct {
 	t    testing.TB
 	conn net.Conn
@@ -115,9 +108,7 @@ func (k *kit) connect(t testing.TB) *client {
 		t.Cleanup(func() { conn.Close() })
 		err = conn.SetDeadline(time.Now().Add(2 * time.Minute))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return &client{t, conn, bufio.NewReader(conn)}
 }
 
@@ -352,7 +343,7 @@ func TestLimits(t *testing.T) {
 		t.Errorf("kicked %d connections", n)
 	}
 	c.play("S: BYE \"Connection ended by an operator\"\nS: EOF")
-	k.must(k.srv.cfg.Conns.Shutdown(t.Context()))
+	testkit.NoError(t, k.srv.cfg.Conns.Shutdown(t.Context()))
 	third.play("S: BYE (TRYLATER) \"Server is shutting down")
 }
 

@@ -7,14 +7,14 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func hashText(t *testing.T, text string) [32]byte {
 	t.Helper()
 	sum, err := HashRelaxed(strings.NewReader(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return sum
 }
 

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestHostile holds that time grows with the size only: each of these would
@@ -28,9 +30,7 @@ func TestHostile(t *testing.T) {
 			AppendEnvelope(nil, &e, true)
 			structure(x, true)
 			b, err := x.AppendBinary(nil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if _, err := Decode(b); err != nil {
 				t.Fatal(err)
 			}

@@ -5,19 +5,17 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // buildNotes returns the summary and the notes of a message.
 func buildNotes(t testing.TB, x *Index, preview string) (Summary, []byte) {
 	t.Helper()
 	encoded, err := x.AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := OpenSummary(encoded)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return s, x.AppendNotes(nil, &s, preview)
 }
 
@@ -50,9 +48,7 @@ func TestNotesHaveLargeTree(t *testing.T) {
 		}
 		s.AdoptTree(notes)
 		decoded, err := s.Index()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		got, _ := decoded.AppendBodyStructure(nil, StructureForm{Extended: true})
 		want, _ := parsed.AppendBodyStructure(nil, StructureForm{Extended: true})
 		if !bytes.Equal(got, want) {

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // crlf makes CRLF lines of a readable text.
@@ -195,9 +197,7 @@ func check(t *testing.T, x *Index) {
 		t.Errorf("the summary of the decoded index differs: %v\n%q\n%q", err, b, again)
 	}
 	s, err := OpenSummary(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if len(x.raw) < maxHeader {
 		for _, names := range [][]string{{"from", "TO", "Subject", "content-type"}, {"Message-Id"}, fieldNames[1:]} {
 			if got, ok := s.AppendFields(nil, names); ok {

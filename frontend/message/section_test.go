@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // rfc is like the example of RFC 9051 section 6.4.5.1.
@@ -90,13 +92,9 @@ func TestSection(t *testing.T) {
 	} {
 		x := Parse(c.raw)
 		b, err := x.AppendBinary(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		y, err := Decode(b)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, x := range []*Index{x, y} {
 			s, ok := x.Section(c.path, c.what)
 			got := "-"
@@ -141,9 +139,7 @@ func TestHeaderFields(t *testing.T) {
 			t.Errorf("no empty line: %q", got)
 		}
 		b, err := Parse([]byte(raw)).AppendBinary(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if s, err := OpenSummary(b); err != nil {
 			t.Error(err)
 		} else if got, ok := s.AppendFields(nil, []string{"subject"}); ok {
@@ -187,9 +183,7 @@ func TestTransfer(t *testing.T) {
 			func(r io.Reader) io.Reader { return r }, iotest.OneByteReader, iotest.DataErrReader, iotest.HalfReader,
 		} {
 			r, err := NewDecoder([]byte(c.enc), wrap(strings.NewReader(c.in)))
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			got, err := io.ReadAll(r)
 			if string(got) != c.want || !errors.Is(err, c.err) {
 				t.Errorf("%s %.40q: %.60q %v, want %.60q %v", c.enc, c.in, got, err, c.want, c.err)
@@ -219,14 +213,10 @@ func TestTransferRoundTrip(t *testing.T) {
 		if _, err := w.Write(in); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Close())
 		for enc, text := range map[string]string{"base64": base64.StdEncoding.EncodeToString(in), "quoted-printable": q.String()} {
 			r, err := NewDecoder([]byte(enc), strings.NewReader(text))
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if got, err := io.ReadAll(iotest.HalfReader(r)); err != nil || !bytes.Equal(got, in) {
 				t.Fatalf("%s of %d bytes gave %d: %v", enc, len(in), len(got), err)
 			}
@@ -249,9 +239,7 @@ func TestTextReader(t *testing.T) {
 		raw := []byte("Content-Type: " + c.header + "\r\n\r\n" + c.body)
 		x := Parse(raw)
 		r, err := x.Parts[0].NewTextReader(bytes.NewReader(x.Parts[0].Body.Of(raw)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if got, err := io.ReadAll(r); err != nil || string(got) != c.want {
 			t.Errorf("%s: %q %v", c.header, got, err)
 		}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestDecodeWords(t *testing.T) {
@@ -110,13 +112,9 @@ func TestThread(t *testing.T) {
 			t.Errorf("%q: %s", raw, got)
 		}
 		b, err := Parse(h).AppendBinary(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		s, err := OpenSummary(b)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		th, ok := s.Thread()
 		if got := fmt.Sprintf("%s", th); got != want || !ok {
 			t.Errorf("%q from its summary: %s", raw, got)

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var typical = crlf(`Return-Path: <anna@example.se>
@@ -37,27 +37,21 @@ Klart.
 func TestGolden(t *testing.T) {
 	for name, raw := range map[string][]byte{"typical": typical, "nested": nested, "empty": nil, "odd": crlf("date:x\nSUBJECT : y\n folded\nContent-Type: image/png; name=a.png\nContent-ID: <1>\nContent-Description: d\nContent-MD5: m\nContent-Disposition: inline; filename=f\nContent-Language: en\nContent-Location: l\n\nx")} {
 		b, err := Parse(raw).AppendBinary(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		file := filepath.Join("testdata", "summary-"+name+".hex")
-		goldentest.Check(t, file, hex.Dump(b))
+		testkit.CheckGolden(t, file, hex.Dump(b))
 	}
 }
 
 // undump reads what hex.Dump wrote.
 func undump(t testing.TB, file string) []byte {
 	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var out []byte
 	for line := range strings.Lines(string(text)) {
 		digits := strings.ReplaceAll(line[10:58], " ", "")
 		b, err := hex.DecodeString(digits)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		out = append(out, b...)
 	}
 	return out
@@ -65,16 +59,12 @@ func undump(t testing.TB, file string) []byte {
 
 func TestSummary(t *testing.T) {
 	b, err := Parse(typical).AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if len(b) > 500 {
 		t.Errorf("the summary of a plain mail has %d bytes", len(b))
 	}
 	s, err := OpenSummary(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// What Thunderbird asks for, and mutt.
 	for _, list := range []string{
 		"From To Cc Bcc Subject Date Message-ID Priority X-Priority References Newsgroups In-Reply-To Content-Type Reply-To",
@@ -107,13 +97,9 @@ func TestSummaryBounds(t *testing.T) {
 	x := Parse(raw)
 	check(t, x)
 	b, err := x.AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := OpenSummary(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var e Envelope
 	if s.Envelope(&e) {
 		t.Error("an envelope without its To was given")
@@ -131,9 +117,7 @@ func TestSummaryBounds(t *testing.T) {
 		t.Fatalf("%d bytes, %v", len(b), err)
 	}
 	y, err := Decode(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, ok := y.AppendBodyStructure(nil, StructureForm{Extended: true}); ok {
 		t.Error("a structure without a tree was given")
 	}
@@ -147,12 +131,9 @@ func TestSummaryBounds(t *testing.T) {
 	// summary then, but ENVELOPE is.
 	raw = []byte("Subject: s\r\nX: " + strings.Repeat("x", maxHeader) + "\r\nTo: a@b\r\nReferences: <a@b>\r\n\r\n")
 	b, err = Parse(raw).AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if s, err = OpenSummary(b); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	s, err = OpenSummary(b)
+	testkit.NoError(t, err)
 	if !s.Envelope(&e) || string(e.Subject) != "s" || s.Kept("References") {
 		t.Error("a long header is not answered from its first MiB")
 	}
@@ -160,13 +141,9 @@ func TestSummaryBounds(t *testing.T) {
 
 func TestDecodeDamaged(t *testing.T) {
 	good, err := Parse(nested).AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := OpenSummary(good)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for n := range good {
 		// Fields run to the end: between two of them a cut is not seen. What
 		// keeps summaries sees it.
@@ -221,9 +198,7 @@ func FuzzParse(f *testing.F) {
 func FuzzDecode(f *testing.F) {
 	for _, c := range structures {
 		b, err := Parse(crlf(c.raw)).AppendBinary(nil)
-		if err != nil {
-			f.Fatal(err)
-		}
+		testkit.NoError(f, err)
 		f.Add(b)
 	}
 	f.Add(undump(f, filepath.Join("testdata", "summary-nested.hex")))
@@ -244,13 +219,9 @@ func FuzzDecode(f *testing.F) {
 		x.Section([]int{1, 1, 2}, Whole)
 		// Encoding and decoding again gives the same index.
 		c, err := x.AppendBinary(nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		y, err := Decode(c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if len(y.Parts) > 0 && structure(y, true) != structure(x, true) {
 			t.Fatal("the structure changed")
 		}
@@ -309,9 +280,7 @@ func BenchmarkParse(b *testing.B) {
 func BenchmarkSummary(b *testing.B) {
 	x := Parse(typical)
 	sum, err := x.AppendBinary(nil)
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	var dst []byte
 	b.Run("AppendBinary", func(b *testing.B) {
 		b.ReportAllocs()
@@ -334,9 +303,7 @@ func BenchmarkSummary(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
 			x, err := Decode(sum)
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			dst, _ = x.AppendBodyStructure(dst[:0], StructureForm{Extended: true})
 		}
 	})
@@ -345,9 +312,7 @@ func BenchmarkSummary(b *testing.B) {
 		names := []string{"From", "To", "Subject", "Date", "Message-ID", "References"}
 		for b.Loop() {
 			s, err := OpenSummary(sum)
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			dst, _ = s.AppendFields(dst[:0], names)
 		}
 	})

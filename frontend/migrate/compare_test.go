@@ -9,6 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 )
 
@@ -82,7 +83,7 @@ func TestFollowKeepsLocalMail(t *testing.T) {
 	r.want("INBOX:5=saved INBOX:6=e INBOX:100007=d INBOX:100008=delivered")
 	// The node protects them even from a faulty importer.
 	_, err := r.sink.Update(t.Context(), "INBOX", 5, migrate.Update{Remove: []uint32{5, 6, 100008}})
-	r.must(err)
+	testkit.NoError(t, err)
 	r.want("INBOX:5=saved INBOX:100007=d INBOX:100008=delivered")
 }
 
@@ -145,7 +146,7 @@ func TestLockedAccount(t *testing.T) {
 	r := abc(t)
 	r.run(plain)
 	_, _, err := r.store.Commit.LockAccount(t.Context(), r.anna.ID(), []byte("password one"))
-	r.must(err)
+	testkit.NoError(t, err)
 	r.remove("cur/a")
 	r.write("new/d", mail("d"))
 	if report := r.run(follow); report.Stored != 1 || report.Removed != 1 {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/admin/importsink"
@@ -56,9 +57,9 @@ func newRig(t *testing.T) *rig {
 	r.open = func() (migrate.Source, error) { return maildir.Open(t.Context(), r.dir) }
 	r.wrap = func(s migrate.Sink) migrate.Sink { return s }
 	run, err := os.MkdirTemp("", "s") // short enough for a socket
-	r.must(err)
+	testkit.NoError(t, err)
 	l, err := admin.Listen(run + "/s")
-	r.must(err)
+	testkit.NoError(t, err)
 	srv := &http.Server{ConnContext: admin.ConnContext, Handler: admin.New(admin.Config{
 		Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler),
 		Provision: provision.New(provisiontest.NewConfig(s)),
@@ -69,19 +70,12 @@ func newRig(t *testing.T) *rig {
 	tr := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", run+"/s") }}
 	t.Cleanup(func() {
 		tr.CloseIdleConnections()
-		r.must(srv.Close())
+		testkit.NoError(t, srv.Close())
 		<-done
-		r.must(os.RemoveAll(run))
+		testkit.NoError(t, os.RemoveAll(run))
 	})
 	r.sink = importsink.Account{Admin: adminpbconnect.NewAdminClient(&http.Client{Transport: tr}, "http://altmail"), Address: address}
 	return r
-}
-
-func (r *rig) must(err error) {
-	r.Helper()
-	if err != nil {
-		r.Fatal(err)
-	}
 }
 
 func (r *rig) useMbox() {
@@ -94,22 +88,22 @@ func mail(subject string) string { return "Subject: " + subject + "\r\n\r\n" }
 func (r *rig) write(pairs ...string) {
 	for p := range slices.Chunk(pairs, 2) {
 		path := filepath.Join(r.dir, p[0])
-		r.must(os.MkdirAll(filepath.Dir(path), 0o700))
-		r.must(os.WriteFile(path, []byte(p[1]), 0o600))
-		r.must(os.Chtimes(path, time.Time{}, time.Unix(1_700_000_000, 0)))
+		testkit.NoError(r, os.MkdirAll(filepath.Dir(path), 0o700))
+		testkit.NoError(r, os.WriteFile(path, []byte(p[1]), 0o600))
+		testkit.NoError(r, os.Chtimes(path, time.Time{}, time.Unix(1_700_000_000, 0)))
 	}
 }
 
 func (r *rig) remove(paths ...string) {
 	for _, p := range paths {
-		r.must(os.RemoveAll(filepath.Join(r.dir, p)))
+		testkit.NoError(r, os.RemoveAll(filepath.Join(r.dir, p)))
 	}
 }
 
 func (r *rig) try(o migrate.Options) (*migrate.Report, error) {
 	r.Helper()
 	src, err := r.open()
-	r.must(err)
+	testkit.NoError(r, err)
 	defer src.Close()
 	r.sink.Source, o.Patience = src.ID(), time.Minute
 	return migrate.Run(r.Context(), src, r.wrap(&r.sink), o)
@@ -120,7 +114,7 @@ func (r *rig) try(o migrate.Options) (*migrate.Report, error) {
 func (r *rig) run(o migrate.Options, texts ...string) *migrate.Report {
 	r.Helper()
 	report, err := r.try(o)
-	r.must(err)
+	testkit.NoError(r, err)
 	for _, text := range texts {
 		if !strings.Contains(fmt.Sprint(report.Findings), text) {
 			r.Errorf("%q is not reported: %q", text, report.Findings)
@@ -137,21 +131,21 @@ func (r *rig) run(o migrate.Options, texts ...string) *migrate.Report {
 // deliver adds a message to INBOX as SMTP does, and save as APPEND does.
 func (r *rig) deliver(subject string) {
 	m, err := ingest.Message([]byte(mail(subject)))
-	r.must(err)
-	r.must(r.store.Commit.Deliver(r.Context(), commit.NewOp(), &m, []commit.Recipient{{Account: r.anna.ID(), Prefix: []byte("Return-Path: <>\r\n")}})[0])
+	testkit.NoError(r, err)
+	testkit.NoError(r, r.store.Commit.Deliver(r.Context(), commit.NewOp(), &m, []commit.Recipient{{Account: r.anna.ID(), Prefix: []byte("Return-Path: <>\r\n")}})[0])
 }
 
 func (r *rig) save(subject string) {
 	m, err := ingest.Message([]byte(mail(subject)))
-	r.must(err)
+	testkit.NoError(r, err)
 	_, err = r.store.Commit.Append(r.Context(), r.anna, r.mailbox("INBOX").ID, []commit.AppendMessage{{Message: m}}, 0)
-	r.must(err)
+	testkit.NoError(r, err)
 }
 
 func (r *rig) mailbox(name string) mailstore.Mailbox {
 	r.Helper()
 	box, err := r.anna.Mailbox(name)
-	r.must(err)
+	testkit.NoError(r, err)
 	return box
 }
 
@@ -166,13 +160,13 @@ func (r *rig) contents() (out []stored) {
 	v := r.anna.Read()
 	defer v.Close()
 	boxes, _, err := v.Mailboxes()
-	r.must(err)
+	testkit.NoError(r, err)
 	for _, box := range boxes {
-		r.must(v.Messages(box.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, func(m *mailstore.Message) error {
+		testkit.NoError(r, v.Messages(box.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, func(m *mailstore.Message) error {
 			c, err := v.Content(m.Content)
-			r.must(err)
+			testkit.NoError(r, err)
 			body, err := v.OpenBody(r.Context(), c)
-			r.must(err)
+			testkit.NoError(r, err)
 			defer body.Close()
 			raw, err := body.AppendRange(nil, 0, body.Size())
 			_, subject, _ := strings.Cut(string(raw), "Subject: ")

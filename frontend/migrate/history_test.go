@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )
@@ -27,7 +27,7 @@ type history struct {
 }
 
 func TestHistories(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for k, kind := range []string{"imap", "maildir", "mbox"} {
 		for seed := range *histories {
 			t.Run(fmt.Sprint(kind, "/", seed), func(t *testing.T) {
@@ -62,7 +62,7 @@ func (h *history) play() {
 		before, o := h.contents(), []migrate.Options{plain, follow, forced}[h.IntN(3)]
 		report, err := h.try(o)
 		if !errors.Is(err, killed) {
-			h.must(err)
+			testkit.NoError(h, err)
 			h.verify(report, o)
 		}
 		h.verifyNothingLost(before)
@@ -76,7 +76,7 @@ func (h *history) play() {
 	}
 	h.publish()
 	report, err := h.try(forced)
-	h.must(err)
+	testkit.NoError(h, err)
 	h.verify(report, forced)
 	h.verify(h.run(check), forced)
 	if again := h.run(follow); again.Stored+again.Changed+again.Removed > 0 {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
@@ -18,7 +19,7 @@ const fromLine = "From x Mon Dec  1 10:00:00 2025\n"
 
 func (r *rig) sample(name string) string {
 	b, err := os.ReadFile("testdata/" + name)
-	r.must(err)
+	testkit.NoError(r, err)
 	return string(b)
 }
 
@@ -78,7 +79,7 @@ func TestCourierMaildir(t *testing.T) {
 func TestCPanelMaildir(t *testing.T) {
 	r := abc(t)
 	r.write("example.org/bo/cur/1", mail("for bo"))
-	r.must(os.Symlink("example.org/bo", r.dir+"/.bo@example_org"))
+	testkit.NoError(t, os.Symlink("example.org/bo", r.dir+"/.bo@example_org"))
 	r.run(plain, "another cPanel account")
 	r.want("INBOX:1=a INBOX:2=b INBOX:3=c")
 }
@@ -126,9 +127,9 @@ func TestLinksAndSpecialFiles(t *testing.T) {
 			bo := r.dir + "/bo"
 			r.dir += "/anna"
 			for link, target := range map[string]string{"cur/2": bo + "/cur/1", "cur/3": "../../bo/cur/1", "Bo": bo, ".Sub/cur": bo + "/cur", "loop": "."} {
-				r.must(os.Symlink(target, r.dir+"/"+link))
+				testkit.NoError(t, os.Symlink(target, r.dir+"/"+link))
 			}
-			r.must(syscall.Mkfifo(r.dir+"/cur/4", 0o600))
+			testkit.NoError(t, syscall.Mkfifo(r.dir+"/cur/4", 0o600))
 			r.run(plain, "", "cur/2", "cur/3", "cur/4", "missing: Bo")
 			if got := r.contents(); len(got) != 1 || got[0].subject != "own" {
 				t.Errorf("%+v", got)
@@ -161,13 +162,13 @@ func TestExportLongNames(t *testing.T) {
 		} else {
 			w, err = maildir.Create(r.dir)
 		}
-		r.must(err)
+		testkit.NoError(t, err)
 		for i, name := range names {
-			r.must(w.Mailbox(migrate.Mailbox{Name: name, UIDValidity: uint32(i + 1)}))
+			testkit.NoError(t, w.Mailbox(migrate.Mailbox{Name: name, UIDValidity: uint32(i + 1)}))
 			_, _, err := w.Message(&migrate.Message{UID: 1, Date: time.Unix(1e9, 0), Raw: []byte(mail("a"))})
-			r.must(err)
+			testkit.NoError(t, err)
 		}
-		r.must(w.Close(names))
+		testkit.NoError(t, w.Close(names))
 		r.run(plain)
 		for _, name := range names {
 			if m := r.mailbox(w.Fit(name)); m.Exists != 1 {

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/remote"
 	"altmail.se/altmail/mailstore"
@@ -60,7 +61,7 @@ func (s served) Close() error {
 func (r *rig) serve(s *server) {
 	r.open = func() (migrate.Source, error) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		r.must(err)
+		testkit.NoError(r, err)
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for c, err := l.Accept(); err == nil; c, err = l.Accept() {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/pop3/uidl"
@@ -23,7 +24,7 @@ var (
 // listUIDLs returns "subject=UIDL" for INBOX, with "new" for a UIDL that no other server gave.
 func (r *rig) listUIDLs() (string, error) {
 	table, err := uidl.Read(r.anna)
-	r.must(err)
+	testkit.NoError(r, err)
 	err = table.Load(r.anna)
 	var out []string
 	for _, m := range r.contents() {
@@ -95,7 +96,7 @@ func (r *rig) withListing(listing string) migrate.Options {
 		text, uidl, _ := strings.Cut(pair, "=")
 		subject, body, _ := strings.Cut(text, "+")
 		sum, err := message.HashRelaxed(strings.NewReader(mail(subject) + body))
-		r.must(err)
+		testkit.NoError(r, err)
 		o.POP3 = append(o.POP3, migrate.ListedUIDL{UIDL: uidl, Digest: sum})
 	}
 	return o
@@ -152,7 +153,7 @@ func TestListedUIDLsOfEqualMessages(t *testing.T) {
 	r.wantUIDLs(want)
 
 	// One is gone at the source, and still here when the UIDLs are paired.
-	r.must(os.Remove(filepath.Join(r.dir, "cur/d2")))
+	testkit.NoError(t, os.Remove(filepath.Join(r.dir, "cur/d2")))
 	o := r.withListing("a=a same=one same=three")
 	o.Follow = false
 	r.run(o, "no longer at the source")

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -43,13 +43,6 @@ func (k *kit) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (k *kit) must(err error) {
-	k.Helper()
-	if err != nil {
-		k.Fatal(err)
-	}
-}
-
 // newKit puts the messages into INBOX.
 func newKit(t testing.TB, plaintext bool, messages ...string) *kit {
 	return newKitWith(t, storetest.Options{GiveUp: time.Millisecond}, plaintext, messages...)
@@ -61,18 +54,18 @@ func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages .
 	k.appendMessages(0, messages...)
 	log := slog.New(slog.NewTextHandler(k, &slog.HandlerOptions{Level: slog.LevelError}))
 	checker, err := auth.New(k.stack.Lookup, 1, nil, log)
-	k.must(err)
+	testkit.NoError(t, err)
 	k.srv = New(Config{
 		Conns:  session.New(2, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: checker, Confirm: checker.Confirm, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
-		TLS: certtest.NewServerConfig(),
+		TLS: testkit.NewTLSConfig(),
 	})
 	gate := admissiontest.NewGate(4, 4)
 	done := make(chan error, 2)
 	for _, addr := range []*string{&k.plain, &k.implicit} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		k.must(err)
+		testkit.NoError(t, err)
 		*addr = l.Addr().String()
 		l = gate.Listen(l, admission.Service{FormatRefusal: k.srv.FormatRefusal})
 		go func() { done <- k.srv.Serve(l, addr == &k.implicit) }()
@@ -90,16 +83,16 @@ func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages .
 
 func (k *kit) findInbox() mailstore.Mailbox {
 	box, err := k.anna.Mailbox(lookup.Inbox)
-	k.must(err)
+	testkit.NoError(k, err)
 	return box
 }
 
 func (k *kit) appendMessages(flags mailstore.Flags, messages ...string) {
 	for _, raw := range messages {
 		m, err := ingest.Message([]byte(raw))
-		k.must(err)
+		testkit.NoError(k, err)
 		_, err = k.stack.Commit.Append(k.Context(), k.anna, k.findInbox().ID, []commit.AppendMessage{{Message: m, Placement: commit.Placement{Flags: flags}}}, 0)
-		k.must(err)
+		testkit.NoError(k, err)
 	}
 }
 
@@ -118,9 +111,9 @@ type client struct {
 
 func (k *kit) connect(addr string) *client {
 	conn, err := net.Dial("tcp", addr)
-	k.must(err)
+	testkit.NoError(k, err)
 	k.Cleanup(func() { conn.Close() })
-	k.must(conn.SetDeadline(time.Now().Add(2 * time.Minute)))
+	testkit.NoError(k, conn.SetDeadline(time.Now().Add(2*time.Minute)))
 	return &client{k, conn, bufio.NewReader(conn)}
 }
 
@@ -146,7 +139,7 @@ func (c *client) play(transcript string) *client {
 		}
 		if pending.Len() > 0 {
 			_, err := io.WriteString(c.conn, pending.String())
-			c.k.must(err)
+			testkit.NoError(c.k, err)
 		}
 		if pending.Reset(); who == "end" {
 			break
@@ -169,7 +162,7 @@ func (c *client) readText(command string) string {
 	var text strings.Builder
 	for {
 		line, err := c.r.ReadString('\n')
-		if c.k.must(err); line == ".\r\n" {
+		if testkit.NoError(c.k, err); line == ".\r\n" {
 			return text.String()
 		}
 		text.WriteString(line)
@@ -178,8 +171,8 @@ func (c *client) readText(command string) string {
 
 // hangUp closes the client's side and waits until the server has closed its own.
 func (c *client) hangUp() []byte {
-	c.k.must(c.conn.(*net.TCPConn).CloseWrite())
+	testkit.NoError(c.k, c.conn.(*net.TCPConn).CloseWrite())
 	rest, err := io.ReadAll(c.r)
-	c.k.must(err)
+	testkit.NoError(c.k, err)
 	return rest
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -12,7 +13,7 @@ import (
 
 func (k *kit) setStep(step lookup.Step) {
 	k.Helper()
-	k.must(k.stack.Commit.ChangeAccount(k.Context(), k.anna.ID(), func(c *commit.AccountChange) error {
+	testkit.NoError(k, k.stack.Commit.ChangeAccount(k.Context(), k.anna.ID(), func(c *commit.AccountChange) error {
 		c.Terms.Unpaid.Step = step
 		return nil
 	}))
@@ -43,7 +44,7 @@ func TestLostBodyIsReplacedByNotice(t *testing.T) {
 	k := newKitWith(t, storetest.Options{Bodies: store.Wrap}, true, header+"Content-Type: image/png\r\n\r\nimage\r\n")
 	var body cluster.BodyID
 	mail, _ := k.stack.MailState(k.anna.Group())
-	k.must(mail.LiveBodies(func(r cluster.BodyRef) error {
+	testkit.NoError(t, mail.LiveBodies(func(r cluster.BodyRef) error {
 		body = r.ID
 		return nil
 	}))

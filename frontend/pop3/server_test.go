@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/pop3/uidl"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -154,7 +155,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 		"DELE " + strings.Repeat(" ", maxLine) + "1", strings.Repeat("x", maxLine) + "DELE 1",
 	} {
 		_, err := io.WriteString(c.conn, line+"\r\n")
-		k.must(err)
+		testkit.NoError(t, err)
 		c.play("S: -ERR \nC: STAT\n=: +OK 3 59")
 	}
 	c.play("C: DELE 1\nS: +OK\n" + strings.Repeat("C: X\nS: -ERR Unknown\n", maxBad) + "C: X\nS: -ERR Too many\nS: EOF")
@@ -168,7 +169,7 @@ func TestOnlyQuitDeletes(t *testing.T) {
 	for _, unfinished := range []string{"", "QUIT", "QUIT\r"} {
 		c := k.logIn().play("C: DELE 1\nS: +OK")
 		_, err := io.WriteString(c.conn, unfinished)
-		if k.must(err); len(c.hangUp()) != 0 {
+		if testkit.NoError(t, err); len(c.hangUp()) != 0 {
 			t.Errorf("%q is answered", unfinished)
 		}
 	}
@@ -179,7 +180,7 @@ func TestOnlyQuitDeletes(t *testing.T) {
 	k.dial().play(strings.Replace(login, "S: +OK\n", "C: DELE 1\nC: QUIT", 1)).hangUp()
 	k.wantMessages(2)
 	c = k.logIn().play("C: DELE 1\nS: +OK")
-	k.must(k.srv.cfg.Conns.Shutdown(t.Context()))
+	testkit.NoError(t, k.srv.cfg.Conns.Shutdown(t.Context()))
 	c.play("S: -ERR [SYS/TEMP] Server is shutting down\nS: EOF")
 	k.wantMessages(2)
 }
@@ -188,7 +189,7 @@ func TestQuitIsOneCommand(t *testing.T) {
 	k := newKit(t, true, three...)
 	for box := k.findInbox().ID; k.findInbox().Exists < 3000; {
 		_, err := k.stack.Commit.Copy(t.Context(), k.anna, box, mailstore.UIDSet{{First: 1, Last: 3000}}, box, false)
-		k.must(err)
+		testkit.NoError(t, err)
 	}
 	var marks strings.Builder
 	for n := 1; n < 3072; n += 2 {
@@ -278,7 +279,7 @@ func TestLoginShowsAllOrNothing(t *testing.T) {
 	if got := k.srv.cfg.Logins.Counts.Counts()[auth.LoginResult{Protocol: "pop3", Result: "importing"}]; got != 2 || k.srv.ListWarnings() != nil {
 		t.Errorf("counted %d refusals, with the warnings %q", got, k.srv.ListWarnings())
 	}
-	k.must(commit.ChangeAccountRecord(t.Context(), k.stack.Commit, k.anna.ID(), "uidl", func(h *map[string]any) error {
+	testkit.NoError(t, commit.ChangeAccountRecord(t.Context(), k.stack.Commit, k.anna.ID(), "uidl", func(h *map[string]any) error {
 		(*h)["importing"] = time.Now().Add(-2 * time.Hour).Unix()
 		return nil
 	}))
@@ -286,7 +287,7 @@ func TestLoginShowsAllOrNothing(t *testing.T) {
 		t.Errorf("the warnings are %s", got)
 	}
 	_, err := uidl.FinishImport(t.Context(), k.stack.Commit, k.anna, uidl.Former{UIDLs: map[mailstore.UID]string{2: "Old%d"}})
-	if k.must(err); k.srv.ListWarnings() != nil {
+	if testkit.NoError(t, err); k.srv.ListWarnings() != nil {
 		t.Error("the warning stays")
 	}
 	k.logIn().play("C: UIDL 2\n=: +OK 2 Old%d")

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -26,11 +26,11 @@ func TestSlowAttemptIsRenewed(t *testing.T) {
 		return deliver()
 	}, func(c *Config) { c.ReplyTimeout = time.Second })
 	w.sendTo(1, "bo@example.net")
-	waittest.Until(w, 2*time.Minute, "the attempt", func() bool { return w.entries()[0].Sending })
+	testkit.WaitUntil(w, 2*time.Minute, "the attempt", func() bool { return w.entries()[0].Sending })
 	for range 2 {
 		due := w.entries()[0].Due
 		w.s.Advance(time.Second)
-		waittest.Until(w, 2*time.Minute, "a renewal", func() bool { return w.entries()[0].Due > due })
+		testkit.WaitUntil(w, 2*time.Minute, "a renewal", func() bool { return w.entries()[0].Due > due })
 	}
 	greet()
 	w.equal(w.drained(), "1 bo@example.net")
@@ -67,9 +67,9 @@ func TestDomainCannotMarkAnotherDestinationDead(t *testing.T) {
 			}, func(c *Config) { c.Client = &shifting{Client: c.Client, later: later} })
 			r := w.runners[0]
 			w.sendTo(1, "x@hostile.example")
-			waittest.Until(w, 2*time.Minute, "the failure", func() bool { return r.Stats().Down == 1 })
+			testkit.WaitUntil(w, 2*time.Minute, "the failure", func() bool { return r.Stats().Down == 1 })
 			w.sendTo(1, "bo@example.net")
-			waittest.Until(w, 2*time.Minute, "other mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
+			testkit.WaitUntil(w, 2*time.Minute, "other mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
 		})
 	}
 }
@@ -92,13 +92,13 @@ func TestAccountCannotOccupyAllAttempts(t *testing.T) {
 	}
 	w.send(w.s.Account("eve@example.org", "secret"), 1, "eve@example.org", tarpits...)
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "all attempts that can start", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "all attempts that can start", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return len(r.dests) == maxAttempts && r.running >= maxAttempts/2 && int(stalled.Load()) == r.running
 	})
 	w.sendTo(1, "bo@tarpit0.example")
-	waittest.Until(w, 2*time.Minute, "another account's mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
+	testkit.WaitUntil(w, 2*time.Minute, "another account's mail", func() bool { return r.Stats().Results[mailstore.Delivered] == 1 })
 	free()
 	if n := len(w.drained()); n != maxAttempts+1 {
 		t.Errorf("%d deliveries", n)
@@ -123,7 +123,7 @@ func TestProbeAfterDNSOutageAsksAgain(t *testing.T) {
 		}}
 	})
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "the outage", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "the outage", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		d := r.dests["!hostile.example"]
@@ -135,7 +135,7 @@ func TestProbeAfterDNSOutageAsksAgain(t *testing.T) {
 		return true
 	})
 	r.wakeUp()
-	waittest.Until(w, 2*time.Minute, "the untried entries", func() bool { return len(w.entries()) <= firstWindow })
+	testkit.WaitUntil(w, 2*time.Minute, "the untried entries", func() bool { return len(w.entries()) <= firstWindow })
 }
 
 // With the null sender, SPF authenticates the sending node's name, which the accepting node
@@ -151,10 +151,10 @@ func TestNodeDoesNotVouchForForwardedBounce(t *testing.T) {
 	}, func(c *Config) { c.HelloNames = []string{"", "Out.Hoster.example"} })
 	for _, author := range []string{"boss@hoster.example", "daemon@far.example", "bo@example.org"} {
 		m, err := ingest.Message([]byte("From: " + author + "\r\n\r\nText.\r\n"))
-		w.must(err)
+		testkit.NoError(t, err)
 		e := mailstore.Envelope{Forwarded: "anna@example.org", To: []mailstore.Addressee{{Address: author}}}
 		_, _, err = w.s.Commit.Send(t.Context(), commit.NewOp(), &m, w.runners[0].Outgoing(w.anna.ID(), e), nil)
-		w.must(err)
+		testkit.NoError(t, err)
 	}
 	if w.drained(); sent.Load() != 2 {
 		t.Errorf("%d messages have left", sent.Load())

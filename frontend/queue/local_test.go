@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -17,7 +17,7 @@ import (
 // Mail for a domain that has moved here neither leaves nor bounces, although this node
 // looked the domain up before it had applied the change.
 func TestNewLocalDomain(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for _, domain := range []string{"moved.example", "null.example"} {
 		s := storetest.NewWith(t, storetest.Options{MaxAge: time.Nanosecond})
 		w := &world{T: t, s: s, anna: s.Account("anna@example.org", "secret")}
@@ -60,7 +60,7 @@ func TestEntryFollowsLocation(t *testing.T) {
 			w.s.AddAccount("eva@firm.example", "secret")
 			w.send(w.anna, 1, "anna@example.org",
 				mailstore.Addressee{Address: "olle@firm.example"}, mailstore.Addressee{Address: "eva+x@firm.example"})
-			w.must(w.s.Commit.ChangeDomainSettings(t.Context(), "firm.example", func(s *lookup.DomainSettings) error {
+			testkit.NoError(t, w.s.Commit.ChangeDomainSettings(t.Context(), "firm.example", func(s *lookup.DomainSettings) error {
 				s.Location = c.location
 				return nil
 			}))

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -30,7 +30,7 @@ func TestConfirmationsKeepDiskReserve(t *testing.T) {
 
 func TestNoticesUseTheUsersTimeZone(t *testing.T) {
 	w := newWorld(t)
-	w.must(w.s.Commit.ChangePreferences(t.Context(), w.anna.ID(), func(p *lookup.Preferences) error {
+	testkit.NoError(t, w.s.Commit.ChangePreferences(t.Context(), w.anna.ID(), func(p *lookup.Preferences) error {
 		p.TimeZone = "Asia/Tokyo"
 		return nil
 	}))
@@ -38,7 +38,7 @@ func TestNoticesUseTheUsersTimeZone(t *testing.T) {
 		return answer(m, smtpclient.Deferred, "4.2.0")
 	}, func(c *Config) { c.Retry, c.DelayNotice = []time.Duration{time.Millisecond}, time.Millisecond })
 	w.sendTo(1, "bo@example.net")
-	waittest.Until(w, 2*time.Minute, "the delay notice", func() bool { return len(w.readNotices()) == 1 })
+	testkit.WaitUntil(w, 2*time.Minute, "the delay notice", func() bool { return len(w.readNotices()) == 1 })
 	sent := mailstore.Envelope{From: w.anna.Address(), To: []mailstore.Addressee{{Address: "bo@example.org"}}}
 	r := New(Config{Lookup: w.s.Lookup, Commit: w.s.Commit, Host: "mx.example.org", Log: slog.New(slog.DiscardHandler)})
 	r.Confirm(t.Context(), w.anna.ID(), "1", sent, []byte("Subject: s\r\n\r\n"))

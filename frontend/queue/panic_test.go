@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -20,11 +20,11 @@ func TestPanicInAttemptHoldsEntry(t *testing.T) {
 		return deliver()
 	}, func(c *Config) { c.ReplyTimeout = time.Second })
 	w.sendTo(1, "poison@example.net")
-	waittest.Until(w, 2*time.Minute, "the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
+	testkit.WaitUntil(w, 2*time.Minute, "the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
 	w.sendTo(1, "bo@example.net")
-	waittest.Until(w, 2*time.Minute, "the other delivery", func() bool { return len(w.entries()) == 1 })
+	testkit.WaitUntil(w, 2*time.Minute, "the other delivery", func() bool { return len(w.entries()) == 1 })
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "free slots", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "free slots", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return r.running == 0 && len(r.active) == 0
@@ -42,7 +42,7 @@ func TestPanicInLookupDefersEntry(t *testing.T) {
 	w := newWorld(t)
 	w.start(1, accepting, func(c *Config) { c.Client = panickingResolver{} })
 	w.sendTo(1, "bo@example.net")
-	waittest.Until(w, 2*time.Minute, "a finished attempt", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "a finished attempt", func() bool {
 		e := w.entries()[0]
 		return e.Attempts > 0 && !e.Sending && e.Status[0] == mailstore.Pending
 	})

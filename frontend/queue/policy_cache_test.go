@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/smtpclient"
@@ -26,9 +27,7 @@ func newPolicyCache(s *storetest.Stack) *PolicyCache {
 
 func putPolicy(t *testing.T, c *PolicyCache, domain string, p smtpclient.Policy) {
 	t.Helper()
-	if err := c.Put(t.Context(), domain, p); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Put(t.Context(), domain, p))
 }
 
 func TestPolicyIsShared(t *testing.T) {
@@ -83,9 +82,7 @@ func TestClockJumpKeepsPolicies(t *testing.T) {
 		c := newPolicyCache(storetest.New(t))
 		shardOf := func(domain string) int {
 			i, err := c.table.Of(domain)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			return i
 		}
 		neighbor := "a.example"

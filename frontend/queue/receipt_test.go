@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -20,33 +21,27 @@ func TestReceiptGolden(t *testing.T) {
 }
 
 func TestReceiptsAfterReopen(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	path := filepath.Join(t.TempDir(), "receipts")
 	f, err := OpenReceipts(path)
-	must(err)
+	testkit.NoError(t, err)
 	want := map[ReceiptSlot]Receipt{}
 	for n := range uint32(ReceiptSlots) {
 		slot, err := f.Write(Receipt{Attempt: n})
-		must(err)
+		testkit.NoError(t, err)
 		want[slot] = Receipt{Attempt: n}
 	}
 	if _, err := f.Write(sampleReceipt); err == nil {
 		t.Fatal("a receipt has replaced another")
 	}
-	must(f.Erase(7))
+	testkit.NoError(t, f.Erase(7))
 	_, err = f.f.WriteAt([]byte{0xff}, 9*slotSize+24)
-	must(err)
+	testkit.NoError(t, err)
 	delete(want, 7)
 	delete(want, 9)
-	must(f.Close())
+	testkit.NoError(t, f.Close())
 
 	f, err = OpenReceipts(path)
-	must(err)
+	testkit.NoError(t, err)
 	defer f.Close()
 	if !maps.Equal(f.Found, want) {
 		t.Errorf("found %d receipts, want %d", len(f.Found), len(want))

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -25,12 +25,12 @@ func TestRestartResumesOwnAttempts(t *testing.T) {
 			node[0] = 2
 		}
 		n, _, err := w.s.Commit.Begin(t.Context(), w.anna.Group(), e.ID, node, time.Hour)
-		if w.must(err); e.To[0].Address != "begun@example.net" {
-			w.must(w.s.Commit.Claim(t.Context(), w.anna.Group(), e.ID, n, time.Hour))
+		if testkit.NoError(t, err); e.To[0].Address != "begun@example.net" {
+			testkit.NoError(t, w.s.Commit.Claim(t.Context(), w.anna.Group(), e.ID, n, time.Hour))
 		}
 	}
 	w.start(1, accepting, nil)
-	waittest.Until(w, 2*time.Minute, "the two entries of node 1", func() bool { return len(w.entries()) <= 1 })
+	testkit.WaitUntil(w, 2*time.Minute, "the two entries of node 1", func() bool { return len(w.entries()) <= 1 })
 	if left := w.entries(); len(left) != 1 || left[0].To[0].Address != "foreign@example.net" || left[0].Attempts != 1 {
 		t.Errorf("the attempt of the other node was disturbed: %v", left)
 	}
@@ -43,12 +43,12 @@ func TestAbandonedAttemptsCountAsLost(t *testing.T) {
 	e := w.entries()[0]
 	for i := range 3 {
 		n, _, err := w.s.Commit.Begin(t.Context(), w.anna.Group(), e.ID, cluster.NodeID{1}, time.Hour)
-		if w.must(err); i < 2 {
-			w.must(w.s.Commit.Abandon(t.Context(), w.anna.Group(), e.ID, n))
+		if testkit.NoError(t, err); i < 2 {
+			testkit.NoError(t, w.s.Commit.Abandon(t.Context(), w.anna.Group(), e.ID, n))
 		}
 	}
 	w.start(1, accepting, func(c *Config) { c.ReplyTimeout = time.Second })
-	waittest.Until(w, 2*time.Minute, "the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
+	testkit.WaitUntil(w, 2*time.Minute, "the hold", func() bool { return w.entries()[0].Hold == mailstore.HoldCrashed })
 }
 
 func TestRepeatedRestartsLeaveEntryToOthers(t *testing.T) {
@@ -77,7 +77,7 @@ func TestRestartWithoutMajoritySendsNothingTwice(t *testing.T) {
 	ctx, kill := context.WithCancel(t.Context())
 	defer kill()
 	go func() {
-		waittest.Until(w, 2*time.Minute, "the lost Finish", func() bool { return refusals.Load() > 0 })
+		testkit.WaitUntil(w, 2*time.Minute, "the lost Finish", func() bool { return refusals.Load() > 0 })
 		kill()
 	}()
 	first := New(cfg)
@@ -88,7 +88,7 @@ func TestRestartWithoutMajoritySendsNothingTwice(t *testing.T) {
 	w.delivered = nil
 	w.start(1, accepting, func(c *Config) { c.Receipts = w.openReceipts(path) })
 	w.equal(w.drained(), "1 full@example.net")
-	waittest.Until(w, 2*time.Minute, "the erasure of the receipts", func() bool { return len(w.openReceipts(path).Found) == 0 })
+	testkit.WaitUntil(w, 2*time.Minute, "the erasure of the receipts", func() bool { return len(w.openReceipts(path).Found) == 0 })
 }
 
 // After a long outage the claim has expired, and all nodes start at once.
@@ -97,18 +97,18 @@ func TestReceiptOutlivesItsClaim(t *testing.T) {
 	w.sendTo(2, "bo@example.net")
 	e, g := w.entries()[0], w.anna.Group()
 	n, _, err := w.s.Commit.Begin(t.Context(), g, e.ID, cluster.NodeID{2}, time.Minute)
-	w.must(err)
-	w.must(w.s.Commit.Claim(t.Context(), g, e.ID, n, time.Minute))
+	testkit.NoError(t, err)
+	testkit.NoError(t, w.s.Commit.Claim(t.Context(), g, e.ID, n, time.Minute))
 	w.s.Advance(2 * time.Hour)
 	w.sendTo(1, "later@example.net")
 	w.start(1, accepting, func(c *Config) { c.ReplyTimeout = time.Hour })
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "node 1 to look at the entry", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "node 1 to look at the entry", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		it := r.items[key{g, e.ID}]
 		return r.stats.results[mailstore.Delivered].Load() > 0 && (it == nil || it.checked == n)
 	})
-	w.must(New(w.configure(2, accepting)).commitReceipt(t.Context(), Receipt{Group: g, Entry: e.ID, Attempt: n, Delivered: 1}))
+	testkit.NoError(t, New(w.configure(2, accepting)).commitReceipt(t.Context(), Receipt{Group: g, Entry: e.ID, Attempt: n, Delivered: 1}))
 	w.equal(w.drained(), "1 later@example.net")
 }

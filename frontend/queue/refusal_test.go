@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/refusal"
 	"altmail.se/altmail/frontend/queue/smtpclient"
@@ -32,7 +32,7 @@ func refuse(m *smtpclient.Message, status smtpclient.Status, code string, cause 
 // awaitIdle waits until a runner has a paused destination and no attempt.
 func (w *world) awaitIdle(r *Runner) {
 	w.Helper()
-	waittest.Until(w, 2*time.Minute, "the pause", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "the pause", func() bool {
 		paused := r.Stats().Down > 0
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -62,7 +62,7 @@ func TestBlocklistedNodesLeaveMailToTheCleanOne(t *testing.T) {
 	r.mu.Lock()
 	r.dests["example.net"].until = time.Time{} // the probe is due
 	r.mu.Unlock()
-	waittest.Until(w, 2*time.Minute, "the end of the alarm", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "the end of the alarm", func() bool {
 		w.sendTo(1, "bo@example.net")
 		w.drained()
 		return len(r.Blocklistings()) == 0
@@ -84,7 +84,7 @@ func TestRateLimitPausesDestination(t *testing.T) {
 		return refuse(m, smtpclient.Deferred, "4.7.28", refusal.RateLimit)
 	}, nil)
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "the pause", func() bool { return r.Stats().Down == 1 })
+	testkit.WaitUntil(w, 2*time.Minute, "the pause", func() bool { return r.Stats().Down == 1 })
 	close(paused)
 	w.awaitIdle(r)
 	if n := tries.Load(); n > firstWindow {
@@ -99,7 +99,7 @@ func TestRateLimitPausesDestination(t *testing.T) {
 
 func TestReleaseRenewsLifetime(t *testing.T) {
 	w := newWorld(t)
-	w.must(w.s.Commit.SetSending(t.Context(), w.anna.ID(), nil, new(true)))
+	testkit.NoError(t, w.s.Commit.SetSending(t.Context(), w.anna.ID(), nil, new(true)))
 	w.sendTo(1, "bo@example.net")
 	w.s.Advance(200 * time.Hour)
 	w.start(1, func(_ byte, m *smtpclient.Message, deliver func() smtpclient.Outcome) smtpclient.Outcome {
@@ -109,8 +109,8 @@ func TestReleaseRenewsLifetime(t *testing.T) {
 		return deliver()
 	}, func(c *Config) { c.Retry, c.DelayNotice = []time.Duration{time.Minute, time.Hour}, 4*time.Hour })
 	_, _, err := w.s.Commit.ChangeQueue(t.Context(), commit.QueueRelease, lookup.QueueFilter{})
-	w.must(err)
-	waittest.Until(w, 2*time.Minute, "the first attempt", func() bool { return w.runners[0].Stats().Results != [3]uint64{} })
+	testkit.NoError(t, err)
+	testkit.WaitUntil(w, 2*time.Minute, "the first attempt", func() bool { return w.runners[0].Stats().Results != [3]uint64{} })
 	w.equal(w.notices())
 	if e := w.entries()[0]; e.Due-e.Released > 30*60*1000 {
 		t.Errorf("the retry is due %d ms after the release", e.Due-e.Released)
@@ -124,18 +124,18 @@ func (w *world) sendMany(n int, envelope func(i int) mailstore.Envelope) lookup.
 
 func (w *world) sendWithCause(n int, cause commit.Cause, envelope func(i int) mailstore.Envelope) lookup.Sending {
 	m, err := ingest.Message([]byte(text))
-	w.must(err)
+	testkit.NoError(w, err)
 	for i := range n {
 		out := w.runners[0].Outgoing(w.anna.ID(), envelope(i))
 		out.Cause = cause
 		_, _, err = w.s.Commit.Send(w.Context(), commit.NewOp(), &m, out, nil)
-		w.must(err)
-		waittest.Until(w, 2*time.Minute, "the result", func() bool {
+		testkit.NoError(w, err)
+		testkit.WaitUntil(w, 2*time.Minute, "the result", func() bool {
 			return !slices.ContainsFunc(w.entries(), func(e *lookup.Entry) bool { return e.Hold == mailstore.NotHeld })
 		})
 	}
 	s, err := w.anna.Sending(w.s.Now())
-	w.must(err)
+	testkit.NoError(w, err)
 	return s
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -17,9 +18,7 @@ func TestApplyRewrite(t *testing.T) {
 		want   = "P: 1\r\nFrom: b\r\nX-Original-From: a\r\nX: y\r\nX-Original-Sender: c\r\n\r\ntext\r\n"
 	)
 	var e mailstore.Envelope
-	if err := json.Unmarshal([]byte(golden), &e); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, json.Unmarshal([]byte(golden), &e))
 	if again, err := json.Marshal(e); err != nil || string(again) != golden {
 		t.Errorf("encoded as %s, %v", again, err)
 	}
@@ -27,9 +26,7 @@ func TestApplyRewrite(t *testing.T) {
 	applyRewrite(m, &e, strings.NewReader(body))
 	for range 2 { // one for each host
 		r, err := m.Open()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if got, err := io.ReadAll(r); err != nil || string(got) != want || m.Size != int64(len(want)) {
 			t.Errorf("got %q of size %d, %v", got, m.Size, err)
 		}

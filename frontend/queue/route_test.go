@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 )
@@ -47,7 +47,7 @@ func TestRouteRate(t *testing.T) {
 		w.sendTo(1, to)
 	}
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "two messages to leave and two to wait", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "two messages to leave and two to wait", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		waiting := 0
@@ -139,9 +139,9 @@ func TestRouteRemovedDuringLookup(t *testing.T) {
 		slow.Client = c.Client
 		c.Client, c.OthersUp = slow, func() []cluster.NodeID { return []cluster.NodeID{{2}} }
 	})
-	waittest.Until(w, 2*time.Minute, "the lookup", slow.asked.Load)
+	testkit.WaitUntil(w, 2*time.Minute, "the lookup", slow.asked.Load)
 	w.setRoutes()
-	waittest.Until(w, 2*time.Minute, "the new routes", func() bool { return len(*w.runners[0].routes.Load()) == 0 })
+	testkit.WaitUntil(w, 2*time.Minute, "the new routes", func() bool { return len(*w.runners[0].routes.Load()) == 0 })
 	close(slow.proceed)
 	w.equal(w.drained(), "1 bo@example.net")
 }

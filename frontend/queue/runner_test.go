@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -108,8 +108,8 @@ func (w *world) configure(node byte, p peer) Config {
 
 func (w *world) openReceipts(path string) *ReceiptFile {
 	f, err := OpenReceipts(path)
-	w.must(err)
-	w.Cleanup(func() { w.must(f.Close()) })
+	testkit.NoError(w, err)
+	w.Cleanup(func() { testkit.NoError(w, f.Close()) })
 	return f
 }
 
@@ -137,21 +137,14 @@ func (w *world) start(n byte, p peer, tune func(*Config)) {
 	w.Cleanup(running.Wait)
 }
 
-func (w *world) must(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
-}
-
 // send queues a message as if a node had accepted it.
 func (w *world) send(a *lookup.Account, node byte, from string, to ...mailstore.Addressee) {
 	w.Helper()
 	m, err := ingest.Message([]byte(text))
-	w.must(err)
+	testkit.NoError(w, err)
 	out := &commit.Outgoing{Account: a.ID(), Node: cluster.NodeID{node}, Envelope: mailstore.Envelope{From: from, To: to}}
 	_, _, err = w.s.Commit.Send(w.Context(), commit.NewOp(), &m, out, nil)
-	w.must(err)
+	testkit.NoError(w, err)
 }
 
 func (w *world) sendTo(node byte, address string) {
@@ -160,14 +153,14 @@ func (w *world) sendTo(node byte, address string) {
 }
 
 func (w *world) entries() (all []*lookup.Entry) {
-	w.must(w.s.Lookup.Queue(w.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error { all = append(all, e); return nil }))
+	testkit.NoError(w, w.s.Lookup.Queue(w.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error { all = append(all, e); return nil }))
 	return all
 }
 
 // drained waits for an empty queue and returns the deliveries.
 func (w *world) drained() []string {
 	w.Helper()
-	waittest.Until(w, 2*time.Minute, "an empty queue", func() bool { return len(w.entries()) == 0 })
+	testkit.WaitUntil(w, 2*time.Minute, "an empty queue", func() bool { return len(w.entries()) == 0 })
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.delivered)
@@ -192,12 +185,12 @@ func (w *world) readNotices() (all []string) {
 	v := w.anna.Read()
 	defer v.Close()
 	box, err := v.MailboxByName("INBOX")
-	w.must(err)
-	w.must(v.Messages(box.ID, mailstore.UIDSet{{First: 1, Last: 1<<32 - 1}}, func(m *mailstore.Message) error {
+	testkit.NoError(w, err)
+	testkit.NoError(w, v.Messages(box.ID, mailstore.UIDSet{{First: 1, Last: 1<<32 - 1}}, func(m *mailstore.Message) error {
 		c, err := v.Content(m.Content)
-		w.must(err)
+		testkit.NoError(w, err)
 		b, err := v.OpenBody(w.Context(), c)
-		w.must(err)
+		testkit.NoError(w, err)
 		raw, err := b.AppendRange(nil, 0, b.Size())
 		all = append(all, string(raw))
 		return errors.Join(err, b.Close())
@@ -261,7 +254,7 @@ func TestOneDelayNoticeThenBounce(t *testing.T) {
 		return answer(m, smtpclient.Deferred, "4.2.0")
 	}, func(c *Config) { c.Retry, c.DelayNotice = []time.Duration{time.Millisecond}, time.Millisecond })
 	w.sendTo(1, "bo@example.net")
-	waittest.Until(w, 2*time.Minute, "five attempts", func() bool { return w.entries()[0].Attempts > 5 })
+	testkit.WaitUntil(w, 2*time.Minute, "five attempts", func() bool { return w.entries()[0].Attempts > 5 })
 	w.s.Advance(101 * time.Hour)
 	w.drained()
 	w.equal(w.notices(), "delayed 4.2.0", "failed 4.2.0")
@@ -298,9 +291,9 @@ func TestDeadDestinationIsNotTriedForEachEntry(t *testing.T) {
 		return o
 	}, nil)
 	r := w.runners[0]
-	waittest.Until(w, 2*time.Minute, "the failure", func() bool { return r.Stats().Down == 1 })
+	testkit.WaitUntil(w, 2*time.Minute, "the failure", func() bool { return r.Stats().Down == 1 })
 	w.sendTo(1, "bo@example.net")
-	waittest.Until(w, 2*time.Minute, "other mail", func() bool {
+	testkit.WaitUntil(w, 2*time.Minute, "other mail", func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return r.stats.results[mailstore.Delivered].Load() == 1 && r.running == 0
@@ -310,7 +303,7 @@ func TestDeadDestinationIsNotTriedForEachEntry(t *testing.T) {
 	}
 	alive.Store(true)
 	_, _, err := w.s.Commit.ChangeQueue(t.Context(), commit.QueueTry, lookup.QueueFilter{})
-	w.must(err)
+	testkit.NoError(t, err)
 	if n := len(w.drained()); n != 101 {
 		t.Errorf("%d deliveries", n)
 	}

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/fitness"
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pipeSocket is a listener whose clients are sent over a channel.
@@ -76,9 +77,7 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 		open.Store(true)
 		return pipeSocket{clients: clients, done: make(chan struct{}), open: &open}, nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	go func() {
 		for err := error(nil); err == nil; served <- err {
 			_, err = p.Accept()
@@ -112,9 +111,7 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 	taken.Store(false)
 	after(majorityEvery, true, "")
 	clients <- nil
-	if err := <-served; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-served)
 
 	majority.Store(false)
 	after(closeAfter-time.Second, true, "")

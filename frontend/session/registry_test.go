@@ -10,14 +10,13 @@ import (
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
 	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestPanicEndsOneConnection(t *testing.T) {
 	r := New(10, slog.New(slog.DiscardHandler))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	gate := admissiontest.NewGate(10, 10)
 	var counters Counters
 	served := make(chan error)
@@ -28,9 +27,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	const connections = 20 // more than the limit
 	for range connections {
 		conn, err := net.Dial("tcp", l.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		text, err := io.ReadAll(conn)
 		if err != nil || len(text) > 0 {
 			t.Errorf("got %q, %v", text, err)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -14,25 +15,19 @@ import (
 
 // A node that was cut off has missed the request to end the connections.
 func TestRemovedAppPasswordEndsItsConnections(t *testing.T) {
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	s, log := storetest.New(t), slog.New(slog.DiscardHandler)
 	a := s.Account("anna@example.org", "secret")
 	login, err := s.Lookup.Credentials(a)
-	check(err)
+	testkit.NoError(t, err)
 	app, err := s.Commit.AddAppPassword(t.Context(), a, login, nil, "phone", []string{"imap"})
-	check(err)
+	testkit.NoError(t, err)
 	checker, err := auth.New(s.Lookup, 1, nil, log)
-	check(err)
+	testkit.NoError(t, err)
 	logins := &Logins{Lookup: s.Lookup, Auth: checker, Counts: new(auth.LoginCounts), Timeout: time.Minute}
 
 	r := New(10, log)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	check(err)
+	testkit.NoError(t, err)
 	accepted, served := make(chan *Conn), make(chan error)
 	go func() {
 		served <- r.Serve(l, Protocol{Name: "imap", Run: func(c *Conn) {
@@ -47,37 +42,37 @@ func TestRemovedAppPasswordEndsItsConnections(t *testing.T) {
 	}()
 	logIn := func(password string) *Conn {
 		client, err := net.Dial("tcp", l.Addr().String())
-		check(err)
+		testkit.NoError(t, err)
 		t.Cleanup(func() { client.Close() })
 		c := <-accepted
 		exchange, err := logins.SASL(nil).Start("PLAIN")
-		check(err)
+		testkit.NoError(t, err)
 		_, err = logins.Run(c, Dialogue{Exchange: exchange, Initial: []byte("\x00anna@example.org\x00" + password)})
-		check(err)
+		testkit.NoError(t, err)
 		return c
 	}
 	phone, laptop := logIn(app), logIn("secret")
-	check(r.KickRevoked(t.Context(), s.Lookup))
-	check(phone.Ending())
+	testkit.NoError(t, r.KickRevoked(t.Context(), s.Lookup))
+	testkit.NoError(t, phone.Ending())
 
 	login, err = s.Lookup.Credentials(a)
-	check(err)
-	check(s.Commit.RemoveAppPassword(t.Context(), a.ID(), &login.Apps[0]))
-	check(r.KickRevoked(t.Context(), s.Lookup))
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.Commit.RemoveAppPassword(t.Context(), a.ID(), &login.Apps[0]))
+	testkit.NoError(t, r.KickRevoked(t.Context(), s.Lookup))
 	if phone.Ending() != ErrKicked || laptop.Ending() != nil {
 		t.Errorf("with the app password: %v; with the password: %v", phone.Ending(), laptop.Ending())
 	}
 
 	login, err = s.Lookup.Credentials(a)
-	check(err)
+	testkit.NoError(t, err)
 	app, err = s.Commit.AddAppPassword(t.Context(), a, login, nil, "tablet", []string{"imap"})
-	check(err)
+	testkit.NoError(t, err)
 	tablet := logIn(app)
-	check(s.Commit.ChangePreferences(t.Context(), a.ID(), func(p *lookup.Preferences) error {
+	testkit.NoError(t, s.Commit.ChangePreferences(t.Context(), a.ID(), func(p *lookup.Preferences) error {
 		p.AppPasswordsOnly = true
 		return nil
 	}))
-	check(r.KickRevoked(t.Context(), s.Lookup))
+	testkit.NoError(t, r.KickRevoked(t.Context(), s.Lookup))
 	if tablet.Ending() != nil || laptop.Ending() != ErrKicked {
 		t.Errorf("once app passwords are required: %v; with the password: %v", tablet.Ending(), laptop.Ending())
 	}

@@ -5,14 +5,14 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestListenUnix(t *testing.T) {
 	t.Chdir(t.TempDir()) // a socket's path has room for about 100 bytes
 	first, err := ListenUnix("socket", 0o640)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	info, err := os.Stat("socket")
 	if err != nil || info.Mode().Perm() != 0o640 {
 		t.Errorf("the socket is %v, %v", info, err)
@@ -32,9 +32,7 @@ func TestListenUnix(t *testing.T) {
 
 func TestListenUnixKeepsOtherFiles(t *testing.T) {
 	t.Chdir(t.TempDir())
-	if err := os.WriteFile("notes", []byte("keep"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile("notes", []byte("keep"), 0o600))
 	if l, err := ListenUnix("notes", 0o600); err == nil {
 		l.Close()
 		t.Error("a regular file was replaced by a socket")
@@ -48,9 +46,7 @@ func TestListenUnixKeepsOtherFiles(t *testing.T) {
 func TestListenUnixKeepsSocketThatMayBeInUse(t *testing.T) {
 	t.Chdir(t.TempDir())
 	other, err := net.ListenPacket("unixgram", "socket")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer other.Close()
 
 	if l, err := ListenUnix("socket", 0o600); err == nil {

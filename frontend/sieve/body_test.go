@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/sieve"
 )
 
@@ -38,9 +39,7 @@ func TestBodyTransforms(t *testing.T) {
 			require ["body", "fileinto", "relational", "variables", "foreverypart", "extracttext"];
 			foreverypart { extracttext "text"; }
 			if ` + c.test + ` { fileinto "yes"; }`))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		a := newAccount(nil, "yes")
 		actions := a.deliver(t, script, a.input("sender@remote.example", "user@example.org", c.message), false)
 		if got := slices.Contains(actions, "in yes"); got != c.want {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/sieve"
@@ -161,14 +162,10 @@ func (a *account) deliver(t *testing.T, s *sieve.Script, in *sieve.Input, showHe
 
 func rows(t testing.TB) (all []row) {
 	data, err := os.ReadFile("testdata/conformance.jsonl")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for line := range bytes.Lines(data) {
 		var r row
-		if err := json.Unmarshal(line, &r); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, json.Unmarshal(line, &r))
 		all = append(all, r)
 	}
 	return all

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/sieve"
 )
 
@@ -234,9 +235,7 @@ func TestForgedSenderGetsNoReply(t *testing.T) {
 func TestVacationReply(t *testing.T) {
 	_, in := sample()
 	out, err := compile(t, "vacation :from \"Åsa <boss@example.org>\" :subject \"a\nBcc: x@y.example\" \"på semester\";").Run(in)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	got := regexp.MustCompile(`<\w{26}@`).ReplaceAllString(string(out.Mails[0].Raw), "<ID@")
 	want := strings.ReplaceAll(`From: =?utf-8?q?=C3=85sa?= <alias@example.org>
 To: <sender@remote.example>

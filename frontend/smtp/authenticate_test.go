@@ -12,6 +12,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -23,14 +24,10 @@ func TestAuthentication(t *testing.T) {
 	server := dnstest.Start(t, fmt.Sprintf(`s._domainkey.here.example TXT "k=ed25519; p=%s"
 		_dmarc.here.example TXT "v=DMARC1; p=reject; rua=mailto:r@here.example"`, base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))))
 	resolver, err := dns.New(server.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	signed := func(raw string) string {
 		var b strings.Builder
-		if err := dkim.Sign(&b, strings.NewReader(raw), &dkim.SignOptions{Domain: "here.example", Selector: "s", Signer: key}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, dkim.Sign(&b, strings.NewReader(raw), &dkim.SignOptions{Domain: "here.example", Selector: "s", Signer: key}))
 		return b.String()
 	}
 	const plain = "From: anna@here.example\r\n\r\nText.\r\n"

@@ -4,12 +4,13 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 func (p *provider) blockSenders(sorted ...string) {
-	p.must(p.s.Commit.ChangePreferences(p.Context(), p.anna.ID(), func(preferences *lookup.Preferences) error {
+	testkit.NoError(p, p.s.Commit.ChangePreferences(p.Context(), p.anna.ID(), func(preferences *lookup.Preferences) error {
 		preferences.Blocked = sorted
 		return nil
 	}))
@@ -18,7 +19,7 @@ func (p *provider) blockSenders(sorted ...string) {
 func (p *provider) wantJunk(messages mailstore.UID) {
 	p.Helper()
 	box, err := p.anna.Mailbox("Junk")
-	p.must(err)
+	testkit.NoError(p, err)
 	if box.UIDNext != messages+1 {
 		p.Errorf("Junk has got %d messages, want %d", box.UIDNext-1, messages)
 	}
@@ -48,7 +49,7 @@ func TestBlockedSender(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := newProvider(t)
 			p.filter(`vacation "away"; redirect :copy "anna@second.example";`)
-			p.must(p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@other.example"}))
+			testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@other.example"}))
 			p.blockSenders("ex@x.example", "shop.example")
 			header := `To: anna@here.example\nFrom: ` + c.from
 			p.connect(MX).talk(dialogue("<"+c.envelope+">", "<anna@here.example>", header, "250"))
@@ -70,7 +71,7 @@ func TestBlockedMailIsKeptInJunk(t *testing.T) {
 	p := newProvider(t)
 	p.filter(`discard;`)
 	p.blockSenders("x.example")
-	p.must(p.s.Commit.Delete(t.Context(), p.anna, "Junk"))
+	testkit.NoError(t, p.s.Commit.Delete(t.Context(), p.anna, "Junk"))
 	c := p.connect(MX)
 	c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 250")
 	c.data("From: a@x.example\r\n\r\n", "250")

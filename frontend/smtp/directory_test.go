@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -213,9 +214,7 @@ func TestAccountLostInGroup(t *testing.T) {
 func TestTooBigNeedsCurrentQuota(t *testing.T) {
 	s := storetest.New(t)
 	id := s.AddAccount("anna@example.org", "pw")
-	if err := s.Commit.SetQuota(t.Context(), id, 1000, 0); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetQuota(t.Context(), id, 1000, 0))
 	d := NewDirectory(s.Lookup, "mx.example.org", DirectoryHooks{})
 	if _, err := d.Route(t.Context(), "anna", "example.org", 2000); !errors.Is(err, mailstore.ErrTooBig) {
 		t.Errorf("before: %v", err)
@@ -237,9 +236,7 @@ func TestUnknownWhileHeld(t *testing.T) {
 	id := s.AddAccount("anna@example.org", "pw")
 	hold := func(why string) {
 		t.Helper()
-		if err := commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, why); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, why))
 	}
 	d := NewDirectory(s.Lookup, "mx.example.org", DirectoryHooks{IsServed: s.Lookup.HasDomain})
 	for _, c := range []struct{ hold, domain, answer string }{
@@ -263,9 +260,7 @@ func TestCatchAllAndPostmaster(t *testing.T) {
 	s := storetest.New(t)
 	root, anna := s.AddAccount("root@a.example", "pw"), s.AddAccount("anna@b.example", "pw")
 	bo, own := s.AddAccount("bo@b.example", "pw"), s.AddAccount("postmaster@c.example", "pw")
-	if err := errors.Join(s.Commit.SetPostmaster(t.Context(), root), s.Commit.AddAddress(t.Context(), anna, "*@b.example")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(s.Commit.SetPostmaster(t.Context(), root), s.Commit.AddAddress(t.Context(), anna, "*@b.example")))
 	d := NewDirectory(s.Lookup, "mx.example", DirectoryHooks{IsServed: s.Lookup.HasDomain})
 	for address, want := range map[string]mailstore.AccountID{
 		"Postmaster@A.example": root, "abuse@a.example": root, "postmaster@mx.example": root, "other@a.example": 0,
@@ -280,9 +275,7 @@ func TestCatchAllAndPostmaster(t *testing.T) {
 	if owns, err := d.Owns(t.Context(), anna, "other@b.example"); !owns || err != nil {
 		t.Errorf("a catch-all may not answer from a caught address: %t, %v", owns, err)
 	}
-	if err := s.Commit.CloseAccount(t.Context(), root); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(t.Context(), root))
 	if _, err := d.Route(t.Context(), "abuse", "a.example", 0); !errors.Is(err, mailstore.ErrNoAddress) {
 		t.Errorf("with the postmaster closed: %v", err)
 	}

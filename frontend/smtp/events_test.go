@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/lookup"
@@ -29,7 +30,7 @@ func TestEventsOfJunkAndRefusals(t *testing.T) {
 	p.change = func(c *Config) { c.Trace, c.MaxMessage = recorder, 100<<10 }
 	user := p.connect(Submission)
 	p.judge = junk.New(junk.Config{Lookup: p.s.Lookup, Log: log, Rspamd: rspamd.Listener.Addr().String(), Timeout: time.Minute})
-	p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
 	mx := p.connect(MX)
 	const header = `From: author@paper.example\nSubject: Private matters\nX-Verdict: `
 	mx.talk(dialogue("<a@far.example>", "<bo@here.example>", header+"add header", "250"))
@@ -37,9 +38,9 @@ func TestEventsOfJunkAndRefusals(t *testing.T) {
 	mx.talk(dialogue("<c@far.example>", "<bo@here.example>", header+`none\n`+strings.Repeat(`\n`+strings.Repeat("x", 900), 200), "552"))
 	user.talk(dialogue("<anna@here.example>", "<bo@here.example>", "From: somebody@here.example", "550"))
 	user.talk(dialogue("<anna@here.example>", "<bo@here.example>", "From: anna@here.example", "250"))
-	p.must(p.s.Commit.SetQuota(t.Context(), p.bo.ID(), 0, 1))
+	testkit.NoError(t, p.s.Commit.SetQuota(t.Context(), p.bo.ID(), 0, 1))
 	p.connect(Submission).talk("C: MAIL FROM:<anna@here.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 452")
-	p.must(recorder.Flush(t.Context(), true))
+	testkit.NoError(t, recorder.Flush(t.Context(), true))
 
 	for a, want := range map[*lookup.Account][]string{
 		p.bo: {
@@ -57,7 +58,7 @@ func TestEventsOfJunkAndRefusals(t *testing.T) {
 		},
 	} {
 		found, err := trace.Search(t.Context(), p.s.Lookup, trace.Query{Owner: a, Keep: time.Hour})
-		p.must(err)
+		testkit.NoError(t, err)
 		var got []string
 		for _, e := range found.Events {
 			got = append(got, fmt.Sprintf("%s %s %s: %s", e.From, e.Author, e.Outcome, e.Detail))
@@ -70,7 +71,7 @@ func TestEventsOfJunkAndRefusals(t *testing.T) {
 
 func TestEventOfForbiddenForward(t *testing.T) {
 	p := newProvider(t)
-	p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
 	p.setTerms(p.bo, lookup.StepNone, lookup.Plan{})
 	p.connect(MX).talk(dialogue("<a@far.example>", "<bo@here.example>", "From: a@far.example", "250"))
 	found, err := trace.Search(t.Context(), p.s.Lookup, trace.Query{Owner: p.bo, Keep: time.Hour})

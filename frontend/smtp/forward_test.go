@@ -14,7 +14,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -46,9 +46,7 @@ func signAs(domain, raw string) string {
 
 func TestForwardedCopies(t *testing.T) {
 	pair, err := ownKeys()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	own := pair.Records("here.example")[1]
 	zone := fmt.Sprintf("%s TXT %q\n", own.Name, own.Value)
 	for _, policy := range []string{"reject", "quarantine", "none"} {
@@ -56,14 +54,10 @@ func TestForwardedCopies(t *testing.T) {
 			policy, b64(string(authorKey.Public().(ed25519.PublicKey))))
 	}
 	resolver, err := dns.New(dnstest.Start(t, zone).Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	signed := func(domain string, form dkim.Canonicalization, raw string) string {
 		var b strings.Builder
-		if err := dkim.Sign(&b, strings.NewReader(raw), &dkim.SignOptions{Domain: domain, Selector: "s", Signer: authorKey, HeaderCanonicalization: form}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, dkim.Sign(&b, strings.NewReader(raw), &dkim.SignOptions{Domain: domain, Selector: "s", Signer: authorKey, HeaderCanonicalization: form}))
 		return b.String()
 	}
 	const (
@@ -123,7 +117,7 @@ func TestForwardedCopies(t *testing.T) {
 					c.Junk = junk.New(junk.Config{Lookup: p.s.Lookup, Builtin: true, ForwarderNetworks: loopback})
 				}
 			}
-			p.must(p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"forward@example.net"}))
+			testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"forward@example.net"}))
 			p.filter(`redirect :copy "redirect@example.net";`)
 			c := p.connect(MX)
 			c.talk("C: MAIL FROM:" + x.sender + "\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250")
@@ -164,11 +158,9 @@ func TestForwardedCopies(t *testing.T) {
 
 func TestForgeryFromLoopbackCausesWarning(t *testing.T) {
 	resolver, err := dns.New(dnstest.Start(t, `_dmarc.bank.example TXT "v=DMARC1; p=reject"`).Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	policy := mailauth.New(mailauth.Config{DNS: resolver, Timeout: time.Minute, Trusted: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}, Unconfirmed: true})
 	_, addr := start(t, &world{}, MX, func(c *Config) { c.Policy = policy })
 	dial(t, addr).talk("S: 220\nC: EHLO x\nS: 250\n" + dialogue("<a@x.example>", "<bo@here.example>", "From: info@bank.example", "250"))
-	waittest.Until(t, 20*time.Second, "a warning", func() bool { return policy.ListWarnings() != nil })
+	testkit.WaitUntil(t, 20*time.Second, "a warning", func() bool { return policy.ListWarnings() != nil })
 }

@@ -14,6 +14,7 @@ import (
 
 	gosasl "github.com/emersion/go-sasl"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/trace/maillog"
 )
 
@@ -52,9 +53,7 @@ func FuzzData(f *testing.F) {
 		}
 		ours, theirs := net.Pipe()
 		ln.conns <- theirs
-		if err := ours.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, ours.SetDeadline(time.Now().Add(10*time.Second)))
 		before := len(w.got())
 		var in bytes.Buffer
 		const tx = "MAIL FROM:<good@x>\r\nRCPT TO:<anna@here.example>\r\n"
@@ -139,9 +138,7 @@ func FuzzSession(f *testing.F) {
 		sv := servers[int(role)%len(servers)]
 		ours, theirs := net.Pipe()
 		sv.ln.conns <- theirs
-		if err := ours.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, ours.SetDeadline(time.Now().Add(10*time.Second)))
 		go func() {
 			step := int(piece)*8 + 1
 			for len(in) > 0 {
@@ -196,9 +193,7 @@ func TestSwaks(t *testing.T) {
 	_, lmtp := start(t, w, LMTP, nil)
 	_, sub := start(t, w, Submission, nil)
 	big := filepath.Join(dir, "big")
-	if err := os.WriteFile(big, []byte("Subject: big\n\n"+strings.Repeat("a line of text\n", 50000)), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(big, []byte("Subject: big\n\n"+strings.Repeat("a line of text\n", 50000)), 0o600))
 	for _, args := range [][]string{
 		{"--server", mx, "--tls-optional", "--from", "a@far.example", "--to", "anna@here.example"},
 		{"--server", mx, "--pipeline", "--from", "<>", "--to", "anna@here.example,bo@here.example", "--data", "@" + big},
@@ -226,9 +221,7 @@ func BenchmarkReceive(b *testing.B) {
 			b.SetBytes(int64(len(body)))
 			b.ReportAllocs()
 			for b.Loop() {
-				if err := c.nc.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
-					b.Fatal(err)
-				}
+				testkit.NoError(b, c.nc.SetDeadline(time.Now().Add(10*time.Second)))
 				c.send("MAIL FROM:<a@b>\r\nRCPT TO:<anna@here.example>\r\nDATA\r\n")
 				c.want("250", "250", "354")
 				c.send(body)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -24,7 +25,7 @@ func newGroupProvider(t *testing.T) *provider {
 }
 
 func (p *provider) setGroup(address string, members ...*lookup.Account) {
-	p.must(p.s.Commit.ChangeGroup(p.Context(), address, func(g *lookup.GroupAddress) error {
+	testkit.NoError(p, p.s.Commit.ChangeGroup(p.Context(), address, func(g *lookup.GroupAddress) error {
 		*g = lookup.GroupAddress{Address: address}
 		for _, a := range members {
 			g.Members = append(g.Members, a.ID())
@@ -81,15 +82,17 @@ func TestRestrictedMemberGetsWhatAnotherTakes(t *testing.T) {
 		ofFour  uint32
 		ifAll   string
 	}{
-		"full":     {func(p *provider, a *lookup.Account) { p.must(p.s.Commit.SetQuota(p.Context(), a.ID(), 0, 1)) }, 2, "452 4.2.2"},
+		"full": {func(p *provider, a *lookup.Account) {
+			testkit.NoError(t, p.s.Commit.SetQuota(p.Context(), a.ID(), 0, 1))
+		}, 2, "452 4.2.2"},
 		"deferred": {func(p *provider, a *lookup.Account) { p.setTerms(a, lookup.StepDeferred, lookup.Plan{}) }, 4, "450 4.2.1"},
 		"closed":   {func(p *provider, a *lookup.Account) { p.setTerms(a, lookup.StepClosed, lookup.Plan{}) }, 1, "550 5.1.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newGroupProvider(t)
-			p.must(p.s.Commit.SetQuota(p.Context(), p.anna.ID(), 0, 10))
-			p.must(p.s.Commit.SetQuota(p.Context(), p.bo.ID(), 0, 10))
-			p.must(p.s.Commit.AddAddress(t.Context(), p.s.AddAccount("cia@here.example", "secret"), "*@here.example"))
+			testkit.NoError(t, p.s.Commit.SetQuota(p.Context(), p.anna.ID(), 0, 10))
+			testkit.NoError(t, p.s.Commit.SetQuota(p.Context(), p.bo.ID(), 0, 10))
+			testkit.NoError(t, p.s.Commit.AddAddress(t.Context(), p.s.AddAccount("cia@here.example", "secret"), "*@here.example"))
 			p.sendToTeam(MX)
 			c.disable(p, p.anna)
 			for range 3 {
@@ -117,7 +120,7 @@ func TestMembersScriptConcernsOnlyThatMember(t *testing.T) {
 func TestMemberForwardsButDoesNotReply(t *testing.T) {
 	p := newGroupProvider(t)
 	p.filter(`vacation "away";`)
-	p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@far.example"}))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@far.example"}))
 	p.sendToTeam(MX)
 	if entries, _ := p.queue(1); entries[0].To[0].Address != "bo@far.example" {
 		t.Errorf("queued for %v", entries[0].To)
@@ -162,8 +165,8 @@ func TestQueuedMessageReachesMembersOnce(t *testing.T) {
 
 func TestFrozenMemberReachesOnlyThePostmasters(t *testing.T) {
 	p := newGroupProvider(t)
-	p.must(p.s.Commit.SetPostmaster(t.Context(), p.bo.ID()))
-	p.must(p.s.Commit.SetSending(t.Context(), p.anna.ID(), nil, new(true)))
+	testkit.NoError(t, p.s.Commit.SetPostmaster(t.Context(), p.bo.ID()))
+	testkit.NoError(t, p.s.Commit.SetSending(t.Context(), p.anna.ID(), nil, new(true)))
 	c := p.connect(Submission)
 	c.talk(dialogue("<anna@here.example>", "<team@here.example>", "From: anna@here.example", "250 2.0.0 queued"))
 	c.talk(dialogue("<anna@here.example>", "<postmaster@here.example>", "From: anna@here.example", "250 2.0.0 stored"))
@@ -188,7 +191,7 @@ func TestExpansionIsBounded(t *testing.T) {
 func TestMemberDoesNotSendBackToTheGroup(t *testing.T) {
 	p := newGroupProvider(t)
 	p.locate(lookup.Elsewhere) // which allows the forward
-	p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"team@here.example"}))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"team@here.example"}))
 	p.locate(lookup.Here)
 	p.filter(`redirect "Team+x@here.example";`)
 	p.sendToTeam(MX)

@@ -13,8 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/certtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -134,7 +133,7 @@ func (w *world) Scram(_ context.Context, user string) (*passwd.Verifier, sasl.Lo
 	return verifier(), nil, sasl.Identity{Account: 1, Address: "anna@here.example"}, nil
 }
 
-var testCert = sync.OnceValue(func() tls.Certificate { return certtest.New("mx.here.example") })
+var testCert = sync.OnceValue(func() tls.Certificate { return testkit.NewCertificate("mx.here.example") })
 
 func serverTLS() *tls.Config { return &tls.Config{Certificates: []tls.Certificate{testCert()}} }
 
@@ -164,13 +163,9 @@ func startOn(t testing.TB, w *world, role Role, change func(*Config), wrap func(
 		change(&cfg)
 	}
 	s, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(wrap(ln)) }()
 	t.Cleanup(func() {
@@ -183,7 +178,7 @@ func startOn(t testing.TB, w *world, role Role, change func(*Config), wrap func(
 			t.Errorf("Serve: %v", err)
 		}
 		// A BDAT whose client is gone ends beside its connection.
-		waittest.Until(t, 20*time.Second, "memory is given back", func() bool { return s.Stats().Memory.Used == 0 })
+		testkit.WaitUntil(t, 20*time.Second, "memory is given back", func() bool { return s.Stats().Memory.Used == 0 })
 	})
 	return s, ln.Addr().String()
 }
@@ -206,9 +201,7 @@ type client struct {
 func dial(t testing.TB, addr string) *client {
 	t.Helper()
 	nc, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := &client{t: t}
 	c.use(nc)
 	t.Cleanup(func() { nc.Close() })
@@ -217,9 +210,7 @@ func dial(t testing.TB, addr string) *client {
 
 func (c *client) use(nc net.Conn) {
 	c.nc, c.r = nc, bufio.NewReader(nc)
-	if err := nc.SetDeadline(time.Now().Add(time.Minute)); err != nil {
-		c.t.Fatal(err)
-	}
+	testkit.NoError(c.t, nc.SetDeadline(time.Now().Add(time.Minute)))
 }
 
 func (c *client) send(s string) {
@@ -278,9 +269,7 @@ func (c *client) startTLS() tls.ConnectionState {
 	c.t.Helper()
 	c.talk("C: STARTTLS\nS: 220 2.0.0")
 	tc := tls.Client(c.nc, clientTLS())
-	if err := tc.Handshake(); err != nil {
-		c.t.Fatal(err)
-	}
+	testkit.NoError(c.t, tc.Handshake())
 	c.use(tc)
 	return tc.ConnectionState()
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // greet connects to a server of any role and logs in where that is required.
@@ -60,7 +60,7 @@ func TestMinRateBetweenChunks(t *testing.T) {
 		c := greet(t, addr, MX)
 		c.begin("")
 		c.send("BDAT 1\r\nx")
-		waittest.Until(t, 20*time.Second, "the connection is ended", func() bool {
+		testkit.WaitUntil(t, 20*time.Second, "the connection is ended", func() bool {
 			_, err := c.nc.Write([]byte(command))
 			return err != nil || !strings.HasPrefix(c.reply(), "250")
 		})

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/trace/maillog"
@@ -38,8 +39,8 @@ func TestLeftOutTargetKeepsMessage(t *testing.T) {
 			p.limits, p.change = x.limits, func(c *Config) { c.MailLog = log }
 			runner := queue.New(queue.Config{Lookup: p.s.Lookup, Commit: p.s.Commit, Limits: x.limits})
 			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Outgoing: runner.Outgoing, MailLog: log})
-			p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`redirect "`+slow+`";`)))
-			p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+			testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`redirect "`+slow+`";`)))
+			testkit.NoError(t, p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
 			c := p.connect(MX)
 			send := func(header string) {
 				c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<" + bo + ">\nS: 250")
@@ -49,8 +50,8 @@ func TestLeftOutTargetKeepsMessage(t *testing.T) {
 				send(fmt.Sprintf("Message-ID: <%d@x.example>\r\n", n))
 			}
 			p.queue(4)
-			p.must(p.s.Commit.SetOwnForward(t.Context(), p.bo.ID(), bo, x.targets))
-			p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(x.script)))
+			testkit.NoError(t, p.s.Commit.SetOwnForward(t.Context(), p.bo.ID(), bo, x.targets))
+			testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(x.script)))
 			send(x.header)
 			p.queue(5)
 			log.Flush()
@@ -71,7 +72,7 @@ func TestBacklogNotice(t *testing.T) {
 			p := newProvider(t)
 			p.limits = limits
 			p.s.Advance(time.Until(time.Now().Truncate(24 * time.Hour).Add(25 * time.Hour))) // far from midnight
-			p.must(p.s.Commit.SetOwnForward(t.Context(), p.bo.ID(), bo, []string{"slow@a.example"}))
+			testkit.NoError(t, p.s.Commit.SetOwnForward(t.Context(), p.bo.ID(), bo, []string{"slow@a.example"}))
 			var received uint32
 			send := func(c *client, n int) {
 				for range n {

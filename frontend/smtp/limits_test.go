@@ -10,7 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/membudget"
 )
 
@@ -118,9 +118,7 @@ func TestTimeouts(t *testing.T) {
 		c = dial(t, addr)
 		c.talk(rcpt)
 		c.send(data)
-		if err := c.nc.(*net.TCPConn).CloseWrite(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, c.nc.(*net.TCPConn).CloseWrite())
 		for c.reply() != "EOF" {
 		}
 	}
@@ -154,6 +152,6 @@ func TestLimits(t *testing.T) {
 	b.want("220")
 	dial(t, addr).want("421 4.3.2", "EOF")
 	a.talk("C: QUIT\nS: 221\nS: EOF")
-	waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
+	testkit.WaitUntil(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
 	dial(t, addr).want("220")
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue"
@@ -35,11 +36,11 @@ func newSubmitter(t *testing.T) *submitter {
 	p := newProvider(t)
 	s, log := p.s, slog.New(slog.DiscardHandler)
 	users, err := auth.New(s.Lookup, 1, nil, log)
-	p.must(err)
+	testkit.NoError(t, err)
 	pair, err := sign.NewPair(testTime)
-	p.must(err)
+	testkit.NoError(t, err)
 	keys, err := (&sign.KeySet{Active: pair}).Encode()
-	p.must(err)
+	testkit.NoError(t, err)
 	_, addr := start(p, nil, Submission, func(c *Config) {
 		c.Hostname = "mx.hoster.example"
 		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{IsServed: s.Lookup.HasDomain}), s.Commit, &sasl.Options{Auth: users}
@@ -79,7 +80,7 @@ func TestSubmittedOriginators(t *testing.T) {
 	s := newSubmitter(t)
 	s.s.AddAccount("cia@mail.club.example", "secret")
 	s.s.AddAccount("dan@corp.internal", "secret")
-	s.must(s.s.Commit.AddAddress(t.Context(), s.anna.ID(), "*@here.example"))
+	testkit.NoError(t, s.s.Commit.AddAddress(t.Context(), s.anna.ID(), "*@here.example"))
 	const (
 		anna, far      = "<anna@here.example>", "<x@far.example>"
 		resent, sender = `Resent-From: Anna <anna@here.example>\n`, `Sender: anna@here.example\n`
@@ -139,7 +140,7 @@ func TestSubmittedOriginators(t *testing.T) {
 // A user gains nothing over a stranger by passing on a forged message.
 func TestDisownedAuthorIsJunk(t *testing.T) {
 	s := newSubmitter(t)
-	s.must(s.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
+	testkit.NoError(t, s.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
 	s.c.talk(dialogue("<anna@here.example>", "<bo@here.example>", `Sender: anna@here.example\nFrom: x@bank.example`, "250"))
 	s.queue(0)
 	s.inbox(s.bo, 0)
@@ -152,8 +153,8 @@ func TestDisownedAuthorIsJunk(t *testing.T) {
 
 func TestOnlyLocalPartsNeedSMTPUTF8(t *testing.T) {
 	s := newSubmitter(t)
-	s.must(s.s.Commit.AddDomain(t.Context(), "blåbär.example"))
-	s.must(s.s.Commit.AddAddress(t.Context(), s.anna.ID(), "anna@blåbär.example"))
+	testkit.NoError(t, s.s.Commit.AddDomain(t.Context(), "blåbär.example"))
+	testkit.NoError(t, s.s.Commit.AddAddress(t.Context(), s.anna.ID(), "anna@blåbär.example"))
 	const from, to = "<anna@blåbär.example>", "<info@räksmörgås.example>"
 	for _, c := range [][3]string{
 		{from + " SMTPUTF8", to, "From: Åsa " + from + `\nTo: ` + to},
@@ -175,7 +176,7 @@ func TestOnlyLocalPartsNeedSMTPUTF8(t *testing.T) {
 // The queue delivers a released message to the inbox, without a verdict on its author.
 func TestFrozenAccountCannotQueueDisownedAuthor(t *testing.T) {
 	s := newSubmitter(t)
-	s.must(s.s.Commit.SetSending(t.Context(), s.anna.ID(), nil, new(true)))
+	testkit.NoError(t, s.s.Commit.SetSending(t.Context(), s.anna.ID(), nil, new(true)))
 	s.c.talk(dialogue("<anna@here.example>", "<bo@here.example>", `Sender: anna@here.example\nFrom: x@bank.example`, "550 5.7.1"))
 	s.queue(0)
 	s.submit("<anna@here.example>", "<bo@here.example>", `Sender: anna@here.example\nFrom: x@third.example`)

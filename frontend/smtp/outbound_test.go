@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session/auth"
@@ -41,18 +42,11 @@ func newProvider(t *testing.T) *provider {
 	return &provider{T: t, s: s, anna: s.Account("anna@here.example", "secret"), bo: s.Account("bo@here.example", "secret")}
 }
 
-func (p *provider) must(err error) {
-	p.Helper()
-	if err != nil {
-		p.Fatal(err)
-	}
-}
-
 // connect returns a client after EHLO. On submission it is logged in as anna.
 func (p *provider) connect(role Role) *client {
 	s, log := p.s, slog.New(slog.DiscardHandler)
 	users, err := auth.New(s.Lookup, 1, nil, log)
-	p.must(err)
+	testkit.NoError(p, err)
 	_, addr := start(p, nil, role, func(c *Config) {
 		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{IsServed: s.Lookup.HasDomain}), s.Commit, &sasl.Options{Auth: users}
 		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
@@ -83,9 +77,9 @@ func (p *provider) connect(role Role) *client {
 // queue returns the entries and their bytes.
 func (p *provider) queue(want int) (entries []*lookup.Entry, texts []string) {
 	p.Helper()
-	p.must(p.s.Lookup.Queue(context.Background(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
+	testkit.NoError(p, p.s.Lookup.Queue(context.Background(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
 		b, err := e.Open(context.Background())
-		p.must(err)
+		testkit.NoError(p, err)
 		text, err := b.AppendRange(nil, 0, b.Size())
 		entries, texts = append(entries, e), append(texts, string(text))
 		return errors.Join(err, b.Close())
@@ -190,18 +184,18 @@ func TestSendAs(t *testing.T) {
 	c := p.connect(Submission)
 	const refused = "C: MAIL FROM:<bo@here.example>\nS: 550 5.7.1"
 	c.talk(refused)
-	p.must(p.s.Commit.SetSenders(t.Context(), "bo@here.example", []mailstore.AccountID{p.anna.ID()}))
+	testkit.NoError(t, p.s.Commit.SetSenders(t.Context(), "bo@here.example", []mailstore.AccountID{p.anna.ID()}))
 	c.talk(dialogue("<bo@here.example>", "<cia@example.net>", "From: bo@here.example", "250"))
 	if entries, _ := p.queue(1); entries[0].Account != p.anna.ID() {
 		t.Error("the message does not count against its real sender")
 	}
-	p.must(p.s.Commit.SetSenders(t.Context(), "bo@here.example", nil))
+	testkit.NoError(t, p.s.Commit.SetSenders(t.Context(), "bo@here.example", nil))
 	c.talk(refused)
 }
 
 func TestForwarding(t *testing.T) {
 	p := newProvider(t)
-	p.must(p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@example.net"}))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@example.net"}))
 	c := p.connect(MX)
 	c.talk("C: MAIL FROM:<x@example.com>\nS: 250\nC: RCPT TO:<cia@example.net>\nS: 550 5.7.1\nC: RSET\nS: 250")
 	c.talk(dialogue("<x@example.com>", "<Anna+tag@here.example>", "Subject: s", "250 2.0.0 stored"))
@@ -244,9 +238,9 @@ func TestForwardingLimits(t *testing.T) {
 			p := newProvider(t)
 			p.limits = commit.SendLimits{Recipients: 1}
 			p.s.Advance(p.s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(p.s.Now()))
-			p.must(p.s.Commit.SetForward(t.Context(), anna, x.targets))
+			testkit.NoError(t, p.s.Commit.SetForward(t.Context(), anna, x.targets))
 			if !x.byOperator {
-				p.must(p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), anna, x.targets))
+				testkit.NoError(t, p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), anna, x.targets))
 			}
 			from := map[Role]string{MX: "x@example.com", Submission: anna}[x.role]
 			c := p.connect(x.role)
@@ -290,12 +284,12 @@ func TestForwardsOfTwoAddresses(t *testing.T) {
 			p := newProvider(t)
 			p.limits = x.limits
 			p.s.Advance(p.s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(p.s.Now()))
-			p.must(p.s.Commit.AddAddress(t.Context(), p.anna.ID(), list))
-			p.must(p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), anna, []string{"me@example.net"}))
-			p.must(p.s.Commit.SetForward(t.Context(), list, members))
+			testkit.NoError(t, p.s.Commit.AddAddress(t.Context(), p.anna.ID(), list))
+			testkit.NoError(t, p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), anna, []string{"me@example.net"}))
+			testkit.NoError(t, p.s.Commit.SetForward(t.Context(), list, members))
 			want := 6
 			if !x.byOperator {
-				p.must(p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), list, members))
+				testkit.NoError(t, p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), list, members))
 				want = 3
 			}
 			c := p.connect(MX)
@@ -315,7 +309,7 @@ func TestForwardsOfTwoAddresses(t *testing.T) {
 // The return path of a forwarded copy passes SPF, which would prove a forged local From.
 func TestForgedLocalFromIsNotForwarded(t *testing.T) {
 	p := newProvider(t)
-	p.must(p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@example.net"}))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@example.net"}))
 	c := p.connect(MX)
 	// Relaxed alignment also covers subdomains (RFC 9989 section 4.4).
 	p.s.AddAccount("cia@mail.bank.example", "secret")
@@ -332,11 +326,11 @@ func TestReturnPathSurvivesClockJump(t *testing.T) {
 	const jump = 2 * 365 * 24 * time.Hour
 	p := newProvider(t)
 	path, err := p.anna.ReturnPath(t.Context(), p.anna.Address(), time.Now())
-	p.must(err)
+	testkit.NoError(t, err)
 	p.now = func() time.Time { return time.Now().Add(jump) }
 	bounce := "C: MAIL FROM:<>\nS: 250\nC: RCPT TO:<" + path + ">\nS: "
 	p.connect(MX).talk(bounce + "250")
 	p.s.Advance(jump)
-	p.must(p.s.Commit.AddDomain(t.Context(), "later.example"))
+	testkit.NoError(t, p.s.Commit.AddDomain(t.Context(), "later.example"))
 	p.connect(MX).talk(bounce + "550 5.1.1")
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
@@ -87,9 +88,7 @@ func (c remoteConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(
 func limited(t *testing.T, rates Rates) func(ip string) *client {
 	w := &world{}
 	s, err := New(Config{Hostname: "mx", Directory: w, Deliverer: w, Rates: rates})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := s.Shutdown(context.Background()); err != nil {
 			t.Error(err)

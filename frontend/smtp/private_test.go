@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/sieve/userscript"
@@ -27,8 +28,8 @@ func newPrivateProvider(t *testing.T, script string) *provider {
 	})
 	p.s.AddPrivateAlias(p.anna.ID(), "shop@here.example")
 	p.s.AddPrivateAlias(p.anna.ID(), "forum@here.example")
-	p.must(p.s.Commit.PutScript(t.Context(), p.anna, "main", []byte(script)))
-	p.must(p.s.Commit.ActivateScript(t.Context(), p.anna, "main"))
+	testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.anna, "main", []byte(script)))
+	testkit.NoError(t, p.s.Commit.ActivateScript(t.Context(), p.anna, "main"))
 	return p
 }
 
@@ -38,7 +39,7 @@ func TestCopiesDoNotLinkPrivateAliases(t *testing.T) {
 			p := newPrivateProvider(t, script)
 			for _, local := range []string{"anna", "shop", "forum"} {
 				if way == "forward" {
-					p.must(p.s.Commit.SetForward(t.Context(), local+"@here.example", []string{"x@far.example"}))
+					testkit.NoError(t, p.s.Commit.SetForward(t.Context(), local+"@here.example", []string{"x@far.example"}))
 				}
 				p.connect(MX).talk(dialogue("<a@x.example>", "<"+local+"@here.example>", "Subject: "+local, "250"))
 			}
@@ -93,7 +94,7 @@ func TestVacationDoesNotLinkPrivateAliases(t *testing.T) {
 	}
 	t.Run("the page's reply", func(t *testing.T) {
 		p := newPrivateProvider(t, "keep;")
-		p.must(userscript.SetVacation(t.Context(), p.s.Commit, p.anna, userscript.Vacation{On: true, Text: "away"}))
+		testkit.NoError(t, userscript.SetVacation(t.Context(), p.s.Commit, p.anna, userscript.Vacation{On: true, Text: "away"}))
 		p.connect(MX).talk(dialogue("<a@x.example>", "<shop@here.example>", `From: a@x.example\nTo: shop@here.example`, "250"))
 		p.queue(0)
 	})
@@ -106,7 +107,7 @@ func TestMailFromPrivateAliasHidesTheAccount(t *testing.T) {
 	if entries[0].From != "shop@here.example" || strings.Contains(texts[0], "anna@") {
 		t.Errorf("the message from %s is %q", entries[0].From, texts[0])
 	}
-	p.must(p.s.Commit.SuspendAccount(t.Context(), p.anna.ID()))
+	testkit.NoError(t, p.s.Commit.SuspendAccount(t.Context(), p.anna.ID()))
 	if sender, err := p.anna.ChooseSender(t.Context(), "shop@here.example"); err != nil || sender != "shop@here.example" {
 		t.Errorf("a suspended account forwards as %s, %v", sender, err)
 	}

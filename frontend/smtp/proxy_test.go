@@ -10,8 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/proxyproto"
 )
 
@@ -50,7 +49,7 @@ S: 250 2.0.0 stored as
 
 // The chunks of a message cost a stranger nothing, but commands that come with them do.
 func TestOnlyMessageDataIsFree(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	gate := admissiontest.NewGate(100, 100)
 	_, addr := startOn(t, &world{}, MX, nil, func(l net.Listener) net.Listener {
 		l = proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
@@ -71,7 +70,7 @@ func TestOnlyMessageDataIsFree(t *testing.T) {
 	go io.Copy(io.Discard, c.nc) //nolint:errcheck // the replies do not matter
 	// The server may close the connection at any time now.
 	go io.WriteString(c.nc, strings.Repeat("BDAT 1\r\nx"+strings.Repeat("NOOP\r\n", 1000), 50)) //nolint:errcheck // see above
-	waittest.Until(t, 20*time.Second, "commands are slowed down", isSlowed)
+	testkit.WaitUntil(t, 20*time.Second, "commands are slowed down", isSlowed)
 }
 
 func TestAbandonedMessageCountsTowardsRate(t *testing.T) {
@@ -80,7 +79,7 @@ func TestAbandonedMessageCountsTowardsRate(t *testing.T) {
 	c.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250")
 	c.send("BDAT 1000\r\n" + strings.Repeat("x", 1000))
 	c.talk("S: 250\nC: RSET\nS: 250")
-	waittest.Until(t, 20*time.Second, "its bytes are counted", func() bool {
+	testkit.WaitUntil(t, 20*time.Second, "its bytes are counted", func() bool {
 		_, err := s.config().limiter.checkRates(origin{network: "127.0.0.1"}, time.Now())
 		return err == errRate
 	})

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -33,9 +34,9 @@ func newSplitDomain(t *testing.T) *splitDomain {
 	d.old.change = func(c *Config) { c.MaxRecipients = 2 }
 	d.routeTo(d.old.connect(MX))
 	resolver, err := dns.New(dnstest.Start(t, `_dmarc.bank.example. TXT "v=DMARC1; p=quarantine"`).Addr)
-	d.must(err)
+	testkit.NoError(t, err)
 	client, err := smtpclient.New(smtpclient.Config{Hostname: "new.example", Resolver: resolver})
-	d.must(err)
+	testkit.NoError(t, err)
 	t.Cleanup(client.Close)
 	d.relays = &queue.Relays{
 		Routes: func() ([]queue.Route, error) { return d.routes, nil },
@@ -57,7 +58,7 @@ func (d *splitDomain) routeTo(c *client) {
 }
 
 func (p *provider) locate(location lookup.Location) {
-	p.must(p.s.Commit.ChangeDomainSettings(p.Context(), "here.example", func(s *lookup.DomainSettings) error {
+	testkit.NoError(p, p.s.Commit.ChangeDomainSettings(p.Context(), "here.example", func(s *lookup.DomainSettings) error {
 		s.Location = location
 		return nil
 	}))
@@ -79,13 +80,13 @@ func (p *provider) readFirst(a *lookup.Account) string {
 	v := a.Read()
 	defer v.Close()
 	box, err := v.MailboxByName(lookup.Inbox)
-	p.must(err)
+	testkit.NoError(p, err)
 	var raw []byte
-	p.must(v.Messages(box.ID, mailstore.UIDSet{{First: 1, Last: 1}}, func(m *mailstore.Message) error {
+	testkit.NoError(p, v.Messages(box.ID, mailstore.UIDSet{{First: 1, Last: 1}}, func(m *mailstore.Message) error {
 		content, err := v.Content(m.Content)
-		p.must(err)
+		testkit.NoError(p, err)
 		body, err := v.OpenBody(p.Context(), content)
-		p.must(err)
+		testkit.NoError(p, err)
 		raw, err = body.AppendRange(nil, 0, body.Size())
 		return errors.Join(err, body.Close())
 	}))
@@ -94,7 +95,7 @@ func (p *provider) readFirst(a *lookup.Account) string {
 
 func TestIncomingMailIsSplit(t *testing.T) {
 	d := newSplitDomain(t)
-	d.must(d.s.Commit.AddAddress(t.Context(), d.bo.ID(), "*@here.example"))
+	testkit.NoError(t, d.s.Commit.AddAddress(t.Context(), d.bo.ID(), "*@here.example"))
 	d.connect(MX).talk(dialogue("<x@far.example>", joinRecipients("olle", "anna+x", "pia"), "From: x@far.example", "250"))
 	d.expectAtRcpt("nobody@here.example", "550 5.1.1")
 	d.inbox(d.anna, 1)
@@ -109,7 +110,7 @@ func TestIncomingMailIsSplit(t *testing.T) {
 func TestMailOfClosedAccountIsRelayed(t *testing.T) {
 	d := newSplitDomain(t)
 	for _, isConcealed := range []bool{false, true} {
-		d.must(d.s.Commit.ChangeAccount(t.Context(), d.bo.ID(), func(c *commit.AccountChange) error {
+		testkit.NoError(t, d.s.Commit.ChangeAccount(t.Context(), d.bo.ID(), func(c *commit.AccountChange) error {
 			c.Terms.Closure = lookup.Closure{By: "operator", Concealed: isConcealed}
 			return nil
 		}))
@@ -120,7 +121,7 @@ func TestMailOfClosedAccountIsRelayed(t *testing.T) {
 
 func TestRelayIsNotOpen(t *testing.T) {
 	d := newSplitDomain(t)
-	d.must(d.old.s.Commit.AddAddress(t.Context(), d.olle.ID(), "*@here.example"))
+	testkit.NoError(t, d.old.s.Commit.AddAddress(t.Context(), d.olle.ID(), "*@here.example"))
 	for _, to := range []string{"x@far.example", "x%far.example@here.example", "far.example!x@here.example", `"x@far.example"@here.example`} {
 		d.expectAtRcpt(to, "550 5.7.1")
 	}
@@ -158,9 +159,9 @@ func TestPostmasterOfSplitDomain(t *testing.T) {
 			d.connect(MX).talk(dialogue("<x@far.example>", joinRecipients(name), "From: x@far.example", "250"))
 		}
 	}
-	d.must(d.old.s.Commit.SetPostmaster(t.Context(), d.olle.ID()))
+	testkit.NoError(t, d.old.s.Commit.SetPostmaster(t.Context(), d.olle.ID()))
 	send()
-	d.must(d.s.Commit.SetPostmaster(t.Context(), d.bo.ID()))
+	testkit.NoError(t, d.s.Commit.SetPostmaster(t.Context(), d.bo.ID()))
 	send()
 	d.inbox(d.olle, 2)
 	d.inbox(d.bo, 2)

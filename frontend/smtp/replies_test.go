@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // LMTP answers for each recipient, and a sender that misses one answer sends the
@@ -73,10 +73,8 @@ func TestPieceOfChunk(t *testing.T) {
 	c.send("RCPT TO:<anna@here.example>\r\nBDAT 100 LAST\r\n")
 	<-d.tried
 	c.send("A: b\r\n\r\nhalf")
-	if err := c.nc.Close(); err != nil {
-		t.Fatal(err)
-	}
-	waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 0 })
+	testkit.NoError(t, c.nc.Close())
+	testkit.WaitUntil(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 0 })
 	if m := w.got(); len(m) != 0 {
 		t.Errorf("stored %q", m[0].raw)
 	}

@@ -15,7 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/boundary"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -215,7 +215,7 @@ func TestHandshakeDeadline(t *testing.T) {
 			c.talk("S: 220\nC: STARTTLS\nS: 220")
 		}
 		c.want("EOF")
-		waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { st := s.Stats(); return st.Connections == 0 && st.FailedHandshakes == 1 })
+		testkit.WaitUntil(t, 20*time.Second, "link is forgotten", func() bool { st := s.Stats(); return st.Connections == 0 && st.FailedHandshakes == 1 })
 	}
 }
 
@@ -417,13 +417,9 @@ func TestShutdown(t *testing.T) {
 	}}
 	cfg := Config{Role: MX, Hostname: "mx", Directory: w, Deliverer: w}
 	s, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(ln) }()
 	idle, busy := dial(t, ln.Addr().String()), dial(t, ln.Addr().String())
@@ -490,16 +486,12 @@ func TestLMTPSocket(t *testing.T) {
 	s, _ := start(t, w, LMTP, nil)
 	path := filepath.Join(t.TempDir(), "lmtp")
 	ln, err := net.Listen("unix", path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(ln) }()
 	for range 2 {
 		nc, err := net.Dial("unix", path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c := &client{t: t}
 		c.use(nc)
 		defer nc.Close()
@@ -521,7 +513,7 @@ func TestPanic(t *testing.T) {
 	c.want("EOF")
 	c = dial(t, addr)
 	c.talk("S: 220\nC: QUIT\nS: 221")
-	waittest.Until(t, 20*time.Second, "the panic is counted", func() bool { return boundary.Count(boundary.SMTP) > before })
+	testkit.WaitUntil(t, 20*time.Second, "the panic is counted", func() bool { return boundary.Count(boundary.SMTP) > before })
 }
 
 // The engine does not recover from a panic between commands, and knows nothing of handshakes.
@@ -533,24 +525,20 @@ func TestPanicInHandshake(t *testing.T) {
 		})
 		before := boundary.Count(boundary.SMTP)
 		conn, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		clientTLS := &tls.Config{ServerName: "mx.here.example"}
 		if implicit {
 			err = tls.Client(conn, clientTLS).Handshake()
 		} else {
 			var c *netsmtp.Client
 			c, err = netsmtp.NewClient(conn, "mx.here.example")
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			err = c.StartTLS(clientTLS)
 		}
 		if err == nil {
 			t.Error("the handshake succeeded")
 		}
-		waittest.Until(t, 20*time.Second, "the connection is released", func() bool { return s.Stats().Connections == 0 })
+		testkit.WaitUntil(t, 20*time.Second, "the connection is released", func() bool { return s.Stats().Connections == 0 })
 		if boundary.Count(boundary.SMTP) == before {
 			t.Error("the panic was not counted")
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
@@ -17,8 +18,8 @@ import (
 func TestRuleForOneAddressSparesAnother(t *testing.T) {
 	p := newProvider(t)
 	p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup})
-	p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`require ["envelope", "reject"]; if envelope :localpart "to" "bo+old" { reject "no"; }`)))
-	p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+	testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`require ["envelope", "reject"]; if envelope :localpart "to" "bo+old" { reject "no"; }`)))
+	testkit.NoError(t, p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
 	c := p.connect(MX)
 	const old = "C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<bo+old@here.example>\nS: 250"
 	c.talk(old)
@@ -45,9 +46,9 @@ func TestDeclinedForwardIsNotDiscarded(t *testing.T) {
 			if c.full {
 				p.limits.Bytes = 1
 			}
-			p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@other.example"}))
-			p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`discard;`)))
-			p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+			testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@other.example"}))
+			testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`discard;`)))
+			testkit.NoError(t, p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
 			p.connect(MX).talk(dialogue("<a@x.example>", "<bo@here.example>", c.header, "250"))
 			p.inbox(p.bo, uint32(c.stored))
 			if entries, _ := p.queue(c.queued); c.queued > 0 && !entries[0].Sole {
@@ -67,8 +68,8 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	for i := range 32 {
 		script += fmt.Sprintf(`fileinto :create "${1}-%d%s";`, i, strings.Repeat("/a", 40))
 	}
-	p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(script)))
-	p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+	testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(script)))
+	testkit.NoError(t, p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
 	c := p.connect(MX)
 	c.talk(dialogue("<a@x.example>", "<bo@here.example>", "Subject: first", "250"))
 	// Each admitted recipient books much more time than it takes.
@@ -98,8 +99,8 @@ func (p *provider) filter(script string) {
 			return []byte("DKIM-Signature: d=" + domain + "\r\n"), nil
 		},
 	})
-	p.must(p.s.Commit.PutScript(p.Context(), p.anna, "s", []byte(`require ["enotify", "vacation", "copy"];`+script)))
-	p.must(p.s.Commit.ActivateScript(p.Context(), p.anna, "s"))
+	testkit.NoError(p, p.s.Commit.PutScript(p.Context(), p.anna, "s", []byte(`require ["enotify", "vacation", "copy"];`+script)))
+	testkit.NoError(p, p.s.Commit.ActivateScript(p.Context(), p.anna, "s"))
 }
 
 func TestAutomaticMailHasAnOwnAuthor(t *testing.T) {
@@ -122,7 +123,7 @@ func TestAutomaticMailHasAnOwnAuthor(t *testing.T) {
 			p.s.AddAccount("cia@bank.example", "secret")
 			p.s.AddAccount("dan@shop.example", "secret")
 			w := p.s.Commit
-			p.must(errors.Join(w.AddAddress(ctx, p.anna.ID(), "*@shop.example"), w.AddAddress(ctx, p.anna.ID(), "sales@shop.example"),
+			testkit.NoError(t, errors.Join(w.AddAddress(ctx, p.anna.ID(), "*@shop.example"), w.AddAddress(ctx, p.anna.ID(), "sales@shop.example"),
 				w.AddAddress(ctx, p.bo.ID(), "anna+bo@here.example"), w.SetPostmaster(ctx, p.anna.ID()),
 				w.SetSenders(ctx, "bo@here.example", []mailstore.AccountID{p.anna.ID()})))
 			p.filter(`notify ` + x.options + ` "mailto:n@example.net"; vacation :addresses "cia@bank.example" ` + x.options + ` "away";`)
@@ -141,7 +142,7 @@ func TestReturnPathBelongsToOneDomain(t *testing.T) {
 	p := newProvider(t)
 	p.s.AddAccount("cia@bank.example", "secret")
 	p.s.AddAccount("dan@shop.example", "secret")
-	p.must(p.s.Commit.AddAddress(t.Context(), p.anna.ID(), "*@shop.example"))
+	testkit.NoError(t, p.s.Commit.AddAddress(t.Context(), p.anna.ID(), "*@shop.example"))
 	p.filter(`redirect :copy "r@example.net"; if header :is "subject" "bounce" { notify "mailto:n@example.net"; }`)
 	c := p.connect(MX)
 	c.talk(dialogue("<x@example.com>", "<ceo@shop.example>", "Subject: s", "250"))

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore"
 )
@@ -17,10 +18,10 @@ import (
 func TestFreezeHoldsMailToOtherAccounts(t *testing.T) {
 	p := newProvider(t)
 	staff := p.s.Account("staff@here.example", "secret")
-	p.must(p.s.Commit.SetPostmaster(t.Context(), staff.ID()))
-	p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
+	testkit.NoError(t, p.s.Commit.SetPostmaster(t.Context(), staff.ID()))
+	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
 	c := p.connect(Submission)
-	p.must(p.s.Commit.SetSending(t.Context(), p.anna.ID(), nil, new(true)))
+	testkit.NoError(t, p.s.Commit.SetSending(t.Context(), p.anna.ID(), nil, new(true)))
 	const from = "From: anna@here.example"
 	c.talk(dialogue("<anna@here.example>", "<bo+x@here.example>", from, "250 2.0.0 queued"))
 	c.talk(dialogue("<anna@here.example>", "<staff@here.example>", from, "250 2.0.0 queued"))
@@ -40,7 +41,7 @@ func TestSuspensionStopsOpenTransaction(t *testing.T) {
 	p := newProvider(t)
 	c := p.connect(Submission)
 	c.talk("C: MAIL FROM:<anna@here.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 250")
-	p.must(p.s.Commit.SuspendAccount(t.Context(), p.anna.ID()))
+	testkit.NoError(t, p.s.Commit.SuspendAccount(t.Context(), p.anna.ID()))
 	c.talk("C: DATA\nS: 354\nC: " + `From: anna@here.example\n\ntext\n.` + "\nS: 5")
 	p.inbox(p.bo, 0)
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
@@ -13,8 +14,8 @@ import (
 )
 
 func (p *provider) setTerms(a *lookup.Account, step lookup.Step, plan lookup.Plan) {
-	p.must(p.s.Commit.ChangePlans(p.Context(), func(all lookup.Plans) error { all["p"] = plan; return nil }))
-	p.must(p.s.Commit.ChangeAccount(p.Context(), a.ID(), func(c *commit.AccountChange) error {
+	testkit.NoError(p, p.s.Commit.ChangePlans(p.Context(), func(all lookup.Plans) error { all["p"] = plan; return nil }))
+	testkit.NoError(p, p.s.Commit.ChangeAccount(p.Context(), a.ID(), func(c *commit.AccountChange) error {
 		c.Terms.Plan, c.Terms.Unpaid.Step = "p", step
 		return nil
 	}))
@@ -37,9 +38,9 @@ func TestForbiddenForwardKeepsTheMessage(t *testing.T) {
 			p, ctx := newProvider(t), t.Context()
 			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup})
 			if c.forward {
-				p.must(p.s.Commit.SetForward(ctx, "bo@here.example", []string{"bo@other.example"}))
+				testkit.NoError(t, p.s.Commit.SetForward(ctx, "bo@here.example", []string{"bo@other.example"}))
 			}
-			p.must(errors.Join(p.s.Commit.PutScript(ctx, p.bo, "s", []byte(c.script)), p.s.Commit.ActivateScript(ctx, p.bo, "s")))
+			testkit.NoError(t, errors.Join(p.s.Commit.PutScript(ctx, p.bo, "s", []byte(c.script)), p.s.Commit.ActivateScript(ctx, p.bo, "s")))
 			p.setTerms(p.bo, c.step, c.plan)
 			p.connect(MX).talk(dialogue("<a@x.example>", "<bo@here.example>", `From: a@x.example\nTo: bo@here.example`, "250"))
 			p.inbox(p.bo, 1)
@@ -50,7 +51,7 @@ func TestForbiddenForwardKeepsTheMessage(t *testing.T) {
 
 func TestDeferredOnEveryPath(t *testing.T) {
 	p := newProvider(t)
-	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	testkit.NoError(t, p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
 	p.setTerms(p.bo, lookup.StepDeferred, lookup.Plan{})
 	var cfg Config
 	p.change = func(c *Config) { cfg = *c }
@@ -88,10 +89,10 @@ func TestPlanAndStepLimitSending(t *testing.T) {
 // because no automatic step may destroy mail then (H25).
 func TestClosedAccount(t *testing.T) {
 	p := newProvider(t)
-	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	testkit.NoError(t, p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
 	p.setTerms(p.bo, lookup.StepClosed, lookup.Plan{})
 	for pause, reply := range map[string]string{"": "550 5.2.1 this mailbox is closed", lookup.PausedByOperator: "450 4.2.1"} {
-		p.must(commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
+		testkit.NoError(t, commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
 		c := p.connect(MX)
 		c.talk("C: MAIL FROM:<a@x.example>\nS: 250")
 		for _, local := range []string{"bo", "bo+tag", "caught"} {
@@ -104,14 +105,14 @@ func TestClosedAccount(t *testing.T) {
 // user does not notice the preservation (H32).
 func TestConcealedAccountIsUnknown(t *testing.T) {
 	p := newProvider(t)
-	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	testkit.NoError(t, p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
 	p.setGroup("team@here.example", p.bo)
-	p.must(p.s.Commit.ChangeAccount(t.Context(), p.bo.ID(), func(c *commit.AccountChange) error {
+	testkit.NoError(t, p.s.Commit.ChangeAccount(t.Context(), p.bo.ID(), func(c *commit.AccountChange) error {
 		c.Terms.Closure = lookup.Closure{By: "user", Concealed: true}
 		return nil
 	}))
 	for _, pause := range []string{"", lookup.PausedByOperator} {
-		p.must(commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
+		testkit.NoError(t, commit.SetRecord(t.Context(), p.s.Commit, lookup.RecordErasurePaused, pause))
 		c := p.connect(MX)
 		c.talk("C: MAIL FROM:<a@x.example>\nS: 250")
 		for _, local := range []string{"bo", "bo+tag", "caught", "team"} {
@@ -125,7 +126,7 @@ func TestPendingAccount(t *testing.T) {
 	p := newProvider(t)
 	for closure, reply := range map[lookup.Closure]string{{}: "550 5.2.1", {PaidSince: true}: "450 4.2.1", {Lost: true}: "450 4.2.1"} {
 		closure.By = lookup.ClosedBySignUp
-		p.must(p.s.Commit.ChangeTerms(t.Context(), p.bo.ID(), func(terms *lookup.Terms) error {
+		testkit.NoError(t, p.s.Commit.ChangeTerms(t.Context(), p.bo.ID(), func(terms *lookup.Terms) error {
 			terms.Closure = closure
 			return nil
 		}))

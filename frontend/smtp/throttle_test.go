@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cluster/host/admission/admissiontest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/trace/maillog"
@@ -82,6 +82,6 @@ func TestConnectionsOfOneAccount(t *testing.T) {
 		t.Errorf("%+v", stats)
 	}
 	first.talk("C: QUIT\nS: 221\nS: EOF")
-	waittest.Until(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
+	testkit.WaitUntil(t, 20*time.Second, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
 	dial(t, addr).talk(logIn + "235")
 }

@@ -6,6 +6,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pieces is a connection that gives its bytes in pieces of changing length.
@@ -67,9 +69,7 @@ func FuzzUnstuff(f *testing.F) {
 	}
 	w := &world{}
 	s, err := New(Config{Role: LMTP, Hostname: "mx.example", Directory: w, Deliverer: w})
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Cleanup(func() { s.cancel(); s.views.Close(); s.wg.Wait() })
 	f.Fuzz(func(t *testing.T, in, step []byte) {
 		want, rest, ended := unstuff(in)
@@ -99,17 +99,13 @@ func FuzzUnstuff(f *testing.F) {
 func BenchmarkUnstuff(b *testing.B) {
 	w := &world{}
 	s, err := New(Config{Role: LMTP, Hostname: "mx.example", Directory: w, Deliverer: w})
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	b.Cleanup(func() { s.cancel(); s.views.Close(); s.wg.Wait() })
 	in := append(bytes.Repeat([]byte("bm9ib2R5IGtub3dzIHdoYXQgdGhpcyBtZWFucyBidXQgaXQgaXMgYmFzZTY0IG9mIHRleHQgaG\r\n"), 12000), ".\r\n"...)
 	b.SetBytes(int64(len(in)))
 	for b.Loop() {
 		l := &link{srv: s, nc: &pieces{b: in}, muted: true}
-		if err := l.readData(io.Discard); err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, l.readData(io.Discard))
 		l.swapBuffer(nil)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
@@ -34,9 +35,9 @@ func TestOwnScriptDuringVacation(t *testing.T) {
 				},
 				Sign: func(string, []byte) ([]byte, error) { return nil, nil },
 			})
-			p.must(p.s.Commit.PutScript(ctx, p.bo, "main", []byte(c.script)))
-			p.must(p.s.Commit.ActivateScript(ctx, p.bo, "main"))
-			p.must(userscript.SetVacation(ctx, p.s.Commit, p.bo, userscript.Vacation{On: true, Text: "from the page"}))
+			testkit.NoError(t, p.s.Commit.PutScript(ctx, p.bo, "main", []byte(c.script)))
+			testkit.NoError(t, p.s.Commit.ActivateScript(ctx, p.bo, "main"))
+			testkit.NoError(t, userscript.SetVacation(ctx, p.s.Commit, p.bo, userscript.Vacation{On: true, Text: "from the page"}))
 			p.connect(MX).talk(dialogue("<a@x.example>", "<bo@here.example>", `From: a@x.example\nTo: bo@here.example`, c.answer))
 			p.inbox(p.bo, c.kept)
 			_, texts := p.queue(c.replies)

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -16,16 +17,16 @@ func (r *rig) deliverFrom(from string, sender mailstore.AccountID, to string, a 
 	r.t.Helper()
 	r.Advance(40 * time.Minute)
 	m, err := ingest.Message([]byte("Subject: Hello\r\n\r\nText.\r\n"))
-	r.must(err)
+	testkit.NoError(r.t, err)
 	m.Arrival = mailstore.Arrival{From: from}
 	recipient := commit.Recipient{Account: a.ID(), Sender: sender, Addresses: []string{to}}
-	r.must(r.Commit.Deliver(r.t.Context(), commit.NewOp(), &m, []commit.Recipient{recipient})[0])
+	testkit.NoError(r.t, r.Commit.Deliver(r.t.Context(), commit.NewOp(), &m, []commit.Recipient{recipient})[0])
 }
 
 // removeAddress removes an address and reserves it, as the operator's command does.
 func (r *rig) removeAddress(a *lookup.Account, address string) {
 	r.t.Helper()
-	r.must(r.Commit.ChangeAccount(r.t.Context(), a.ID(), func(c *commit.AccountChange) error {
+	testkit.NoError(r.t, r.Commit.ChangeAccount(r.t.Context(), a.ID(), func(c *commit.AccountChange) error {
 		c.Remove = address
 		c.Reservation = week
 		return nil
@@ -48,11 +49,11 @@ func TestNarrowedSearchFollowsAnAddress(t *testing.T) {
 	r.refuse("client", shop)
 	r.wantSameEvents(Query{To: shop}, 1, false)
 
-	r.must(r.Commit.AddAddress(t.Context(), r.bo.ID(), "*@example.org"))
+	testkit.NoError(t, r.Commit.AddAddress(t.Context(), r.bo.ID(), "*@example.org"))
 	r.deliverFrom(stranger, 0, shop, r.bo)
 	r.wantSameEvents(Query{To: shop}, 2, true)
 
-	r.must(r.Commit.AddAddress(t.Context(), r.anna.ID(), shop))
+	testkit.NoError(t, r.Commit.AddAddress(t.Context(), r.anna.ID(), shop))
 	r.deliverFrom(stranger, 0, "shop+tag@example.org", r.anna)
 	r.wantSameEvents(Query{To: "<Shop@Example.org>"}, 3, true)
 	r.wantSameEvents(Query{To: "shop+tag@example.org", From: stranger}, 1, true)
@@ -69,9 +70,9 @@ func TestNarrowedSearchFollowsAnAddress(t *testing.T) {
 func TestNarrowedSearchReadsDefaultPostmaster(t *testing.T) {
 	r := newRig(t)
 	const postmaster = "postmaster@example.org"
-	r.must(r.Commit.SetPostmaster(t.Context(), r.bo.ID()))
+	testkit.NoError(t, r.Commit.SetPostmaster(t.Context(), r.bo.ID()))
 	r.deliverFrom("news@paper.example", 0, postmaster, r.bo)
-	r.must(r.Commit.AddAddress(t.Context(), r.anna.ID(), postmaster))
+	testkit.NoError(t, r.Commit.AddAddress(t.Context(), r.anna.ID(), postmaster))
 	r.wantSameEvents(Query{To: postmaster}, 1, true)
 }
 
@@ -79,7 +80,7 @@ func TestNarrowedSearchFollowsASender(t *testing.T) {
 	r := newRig(t)
 	const shop = "shop@example.org"
 	neighbour := r.findNeighbour(r.anna)
-	r.must(r.Commit.AddAddress(t.Context(), neighbour.ID(), shop))
+	testkit.NoError(t, r.Commit.AddAddress(t.Context(), neighbour.ID(), shop))
 	r.deliverFrom(r.anna.Address(), r.anna.ID(), shop, neighbour)
 	r.wantSameEvents(Query{From: r.anna.Address()}, 1, true)
 	r.wantSameEvents(Query{From: r.anna.Address(), To: "example.org"}, 1, true)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -16,7 +17,7 @@ func TestScanAccount(t *testing.T) {
 		r.deliver(commit.Recipient{Account: r.anna.ID()}, commit.Recipient{Account: r.bo.ID()})
 	}
 	var got []Event
-	r.must(ScanAccount(t.Context(), r.Lookup, r.anna, week, func(e Event) error { got = append(got, e); return nil }))
+	testkit.NoError(t, ScanAccount(t.Context(), r.Lookup, r.anna, week, func(e Event) error { got = append(got, e); return nil }))
 	slices.Reverse(got)
 	if want := r.wantEvents(Query{Owner: r.anna}, 4); !slices.EqualFunc(got, want, func(a, b Event) bool { return a.ID == b.ID && a.To == b.To && a.Remote == "" }) {
 		t.Errorf("got %+v, want %+v", got, want)

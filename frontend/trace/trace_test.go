@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -38,19 +39,12 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-func (r *rig) must(err error) {
-	r.t.Helper()
-	if err != nil {
-		r.t.Fatal(err)
-	}
-}
-
 func (r *rig) deliver(to ...commit.Recipient) {
 	r.t.Helper()
 	m, err := ingest.Message([]byte("From: author@paper.example\r\nMessage-ID: <one@paper.example>\r\n\r\nText.\r\n"))
-	r.must(err)
+	testkit.NoError(r.t, err)
 	m.Arrival = mailstore.Arrival{Service: "submission", Remote: "192.0.2.1", From: "sender@paper.example", Author: FindAuthor(m.Raw, "")}
-	r.must(errors.Join(r.Commit.Deliver(r.t.Context(), commit.NewOp(), &m, to)...))
+	testkit.NoError(r.t, errors.Join(r.Commit.Deliver(r.t.Context(), commit.NewOp(), &m, to)...))
 }
 
 func (r *rig) refuse(client, to string) {
@@ -61,9 +55,9 @@ func (r *rig) refuse(client, to string) {
 func (r *rig) search(q Query) Result {
 	r.t.Helper()
 	q.Keep = 1000 * week // also show what has expired and is still stored
-	r.must(r.recorder.Flush(r.t.Context(), true))
+	testkit.NoError(r.t, r.recorder.Flush(r.t.Context(), true))
 	found, err := Search(r.t.Context(), r.Lookup, q)
-	r.must(err)
+	testkit.NoError(r.t, err)
 	return found
 }
 
@@ -123,7 +117,7 @@ func TestDeliveryCarriesItsEvents(t *testing.T) {
 func TestLockedAccountHasOnlyTheEnvelope(t *testing.T) {
 	r := newRig(t)
 	_, _, err := r.Commit.LockAccount(t.Context(), r.anna.ID(), []byte("password"))
-	r.must(err)
+	testkit.NoError(t, err)
 	r.deliver(commit.Recipient{Account: r.anna.ID()}, commit.Recipient{Account: r.bo.ID()})
 	r.wantEvents(Query{From: "sender@paper.example"}, 2)
 	for _, q := range []Query{{From: "author@paper.example"}, {ID: "one@paper.example"}} {
@@ -201,7 +195,7 @@ func TestEventsGoWithTheirAccount(t *testing.T) {
 		r.Advance(time.Hour)
 	}
 	r.refuse("client", "anna@example.org")
-	r.must(r.Commit.CloseAccount(t.Context(), r.anna.ID()))
+	testkit.NoError(t, r.Commit.CloseAccount(t.Context(), r.anna.ID()))
 	r.wantEvents(Query{}, 3)
 	r.runDriver()
 	r.Check() // it reports a row that is left
@@ -255,7 +249,7 @@ func FuzzHeader(f *testing.F) {
 func TestOwnerSeesRefusalsOfSwitchedOffAlias(t *testing.T) {
 	r := newRig(t)
 	for _, alias := range []string{"shop@example.org", "bo+anna@example.org"} {
-		r.must(r.Commit.ChangeAccount(t.Context(), r.anna.ID(), func(c *commit.AccountChange) error {
+		testkit.NoError(t, r.Commit.ChangeAccount(t.Context(), r.anna.ID(), func(c *commit.AccountChange) error {
 			c.Add, c.Aliases[alias] = alias, lookup.Alias{Off: true}
 			return nil
 		}))

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/message/brand"
 )
@@ -57,7 +57,7 @@ func TestDocuments(t *testing.T) {
 		{"/mail.mobileconfig?emailaddress=a%26b@customer.example", "application/x-apple-aspen-config", "mail.mobileconfig"},
 	} {
 		w := fetch(s, c.target)
-		goldentest.Check(t, "testdata/"+c.file, w.Body.Bytes())
+		testkit.CheckGolden(t, "testdata/"+c.file, w.Body.Bytes())
 		if !strings.HasPrefix(w.Header().Get("Content-Type"), c.mediaType) {
 			t.Errorf("%s: %v", c.target, w.Header())
 		}

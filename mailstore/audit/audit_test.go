@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -27,7 +27,7 @@ import (
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
-	goldentest.Check(t, path, got)
+	testkit.CheckGolden(t, path, got)
 }
 
 var sample = Event{
@@ -37,9 +37,7 @@ var sample = Event{
 
 func TestGoldenEvent(t *testing.T) {
 	b, err := sample.encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	golden(t, "event", b)
 	if len(b)%pad != 0 {
 		t.Errorf("%d bytes", len(b))
@@ -63,9 +61,7 @@ func TestEventBounds(t *testing.T) {
 		t.Fatalf("%d bytes, %v", len(b), err)
 	}
 	back, err := decode(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if strings.ContainsFunc(back.Object, func(r rune) bool { return !unicode.IsPrint(r) }) || len(back.Object) > maxText || !utf8.ValidString(back.Object) {
 		t.Errorf("%q", back.Object)
 	}
@@ -73,9 +69,7 @@ func TestEventBounds(t *testing.T) {
 
 func FuzzEvent(f *testing.F) {
 	b, err := sample.encode()
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(b)
 	f.Add([]byte(`{"verb":"x","account":"18446744073709551615","later":[1]}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -84,9 +78,7 @@ func FuzzEvent(f *testing.F) {
 			return
 		}
 		out, err := e.encode()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if again, err := decode(out); err != nil || again != e {
 			t.Fatalf("%+v came back as %+v, %v", e, again, err)
 		}
@@ -116,13 +108,10 @@ type rig struct {
 func newRig(t *testing.T, ring *keyring.Ring, self byte) *rig {
 	t.Helper()
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{Fatal: func(err error) { t.Error(err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r := &rig{t: t, now: time.UnixMilli(1_800_000_000_000)}
-	if r.dir, err = directory.Open(db); err != nil {
-		t.Fatal(err)
-	}
+	r.dir, err = directory.Open(db)
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := errors.Join(r.dir.Close(), db.Close()); err != nil {
 			t.Error(err)
@@ -157,15 +146,13 @@ func (r *rig) propose(_ context.Context, c *pb.Command) (*pb.Result, error) {
 
 func (r *rig) list() (out []string) {
 	r.t.Helper()
-	if err := r.List(r.t.Context(), 0, func(x *Record) bool {
+	testkit.NoError(r.t, r.List(r.t.Context(), 0, func(x *Record) bool {
 		if x.Node != r.c.Self && !x.Mark || x.Time.UnixMilli() > r.now.UnixMilli() {
 			r.t.Errorf("record %d is of %s, %s", x.Seq, x.Node, x.Time)
 		}
 		out = append(out, strings.Join([]string{x.Who.String(), x.Verb, string(x.Outcome)}, ": "))
 		return true
-	}); err != nil {
-		r.t.Fatal(err)
-	}
+	}))
 	return out
 }
 
@@ -173,25 +160,14 @@ func newRing(t *testing.T) *keyring.Ring {
 	t.Helper()
 	dir := t.TempDir()
 	key := filepath.Join(dir, "key")
-	if err := keyring.CreateFileKey(key); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, keyring.CreateFileKey(key))
 	ring, err := keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key})
 	if err == nil {
 		_, err = ring.NewRoot()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(ring.Close)
 	return ring
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // An action of many calls gets one record per hour and user, and an action that cannot
@@ -199,13 +175,13 @@ func must(t *testing.T, err error) {
 func TestOnce(t *testing.T) {
 	r := newRig(t, newRing(t), 1)
 	anna, bo := Event{Who: Who{User: "anna"}, Verb: "account import", Account: 5}, Event{Who: Who{User: "bo"}, Verb: "account import", Account: 5}
-	must(t, r.Write(t.Context(), anna))
+	testkit.NoError(t, r.Write(t.Context(), anna))
 	for _, e := range []Event{anna, anna, bo, bo} {
-		must(t, r.Once(t.Context(), e))
+		testkit.NoError(t, r.Once(t.Context(), e))
 	}
 	r.now = r.now.Add(onceFor)
-	must(t, r.Once(t.Context(), anna))
-	must(t, r.Write(t.Context(), Event{Verb: "repair"}))
+	testkit.NoError(t, r.Once(t.Context(), anna))
+	testkit.NoError(t, r.Write(t.Context(), Event{Verb: "repair"}))
 	want := []string{"anna: account import: begun", "bo: account import: begun", "anna: account import: begun", "node: repair: begun"}
 	if got := r.list(); !slices.Equal(got, want) {
 		t.Errorf("%q", got)
@@ -230,10 +206,10 @@ func TestVerifyHead(t *testing.T) {
 		return cs[0]
 	}
 	empty := verify(r, nil).End
-	must(t, r.Write(t.Context(), Event{Verb: "a"}))
-	must(t, other.Write(t.Context(), Event{Verb: "b"}))
+	testkit.NoError(t, r.Write(t.Context(), Event{Verb: "a"}))
+	testkit.NoError(t, other.Write(t.Context(), Event{Verb: "b"}))
 	one := verify(r, nil).End
-	must(t, r.Write(t.Context(), Event{Verb: "c"}))
+	testkit.NoError(t, r.Write(t.Context(), Event{Verb: "c"}))
 	two := verify(r, nil).End
 	back, err := ParseHead(two.String())
 	if err != nil || back != two || two.Seq != 2 {
@@ -251,11 +227,11 @@ func TestVerifyHead(t *testing.T) {
 	check(other, one, Differs)
 	check(other, two, Ends)
 	_, err = other.propose(t.Context(), &pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 100}}})
-	must(t, err)
+	testkit.NoError(t, err)
 	check(other, two, Lost)
-	must(t, r.Keep(t.Context(), 30))
+	testkit.NoError(t, r.Keep(t.Context(), 30))
 	r.now = r.now.Add(31 * 24 * time.Hour)
-	must(t, r.Write(t.Context(), Event{Verb: "d"}))
+	testkit.NoError(t, r.Write(t.Context(), Event{Verb: "d"}))
 	check(r, one, Dropped)
 	check(r, two, Intact) // it is the checkpoint
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
 
@@ -45,9 +46,9 @@ func TestFlood(t *testing.T) {
 		t.Errorf("warnings: %q", w)
 	}
 	r.now = r.now.Add(onceFor)
-	must(t, errors.Join(r.Limited(t.Context(), pull), r.Limited(t.Context(), pull)))
+	testkit.NoError(t, errors.Join(r.Limited(t.Context(), pull), r.Limited(t.Context(), pull)))
 	var last string
-	must(t, r.List(t.Context(), 0, func(x *Record) bool { last = x.Detail; return true }))
+	testkit.NoError(t, r.List(t.Context(), 0, func(x *Record) bool { last = x.Detail; return true }))
 	if last != "(1000 more since the previous record)" || len(r.Floods()) > 0 {
 		t.Errorf("an hour later: detail %q, warnings %q", last, r.Floods())
 	}
@@ -65,7 +66,7 @@ func TestFloodOfCancelledCalls(t *testing.T) {
 	for range 2 * limitBurst {
 		ctx, cancel := context.WithCancel(t.Context())
 		if err := r.Limited(context.WithValue(ctx, cancelKey{}, cancel), Event{Verb: "backup pull"}); !errors.Is(err, context.Canceled) {
-			must(t, err)
+			testkit.NoError(t, err)
 		}
 		cancel()
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // crasher clones the file system as a power loss would leave it, before the
@@ -137,7 +137,7 @@ func newWorkload() *workload {
 // answered and living body to be there, whole, after the store is opened
 // again; and once more after a second power loss directly after that.
 func TestCrashAtEveryWrite(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	total := int64(0)
 	{
 		c := &crasher{mem: vfs.NewCrashableMem()}
@@ -286,7 +286,7 @@ func pageCache(t *testing.T, size int, full bool) {
 // TestTornTail truncates and damages the last file in every way and expects earlier
 // records to survive.
 func TestTornTail(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -345,27 +345,19 @@ func readAll(t testing.TB, fs vfs.FS, path string) []byte {
 	t.Helper()
 	g := &group{s: &Store{fs: fs}, dir: fs.PathDir(path)}
 	b, err := g.readFile(fs.PathBase(path))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return b
 }
 
 func writeAll(t testing.TB, fs vfs.FS, dir, name string, b []byte) {
 	t.Helper()
-	if err := fs.MkdirAll(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, fs.MkdirAll(dir, 0o700))
 	f, err := fs.Create(fs.PathJoin(dir, name), vfs.WriteCategoryUnspecified)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := f.Write(append([]byte(nil), b...)); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(f.Sync(), f.Close()))
 }
 
 // TestErrorAtEveryOperation fails each operation in turn. Acknowledged bodies must
@@ -478,9 +470,7 @@ func TestFullDisk(t *testing.T) {
 		opts.Live = state
 		opts.SegmentSize = 4 << 10
 		s := mustOpen(t, fs, opts)
-		if err := s.Reconcile(context.Background(), 1, state.live); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Reconcile(context.Background(), 1, state.live))
 		rng := seeded(14)
 		var refs []cluster.BodyRef
 		refused := 0

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -34,9 +35,7 @@ func TestScrub(t *testing.T) {
 		}
 		g := only(t, n[0].Store, 1)
 		reconcile(t, n[0].Store, n[0].state)
-		if err := g.rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, g.rotateSegment(t.Context()))
 		if done, err := n[0].Scrub(t.Context(), 1); err != nil || done.Bodies != 20 || done.Damaged != 0 {
 			t.Fatalf("%+v %v", done, err)
 		}
@@ -80,9 +79,7 @@ func TestScrub(t *testing.T) {
 func flip(t testing.TB, fs vfs.FS, path string, off int64) {
 	t.Helper()
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b := make([]byte, 1)
 	if _, err := f.ReadAt(b, off); err != nil {
 		t.Fatal(err)
@@ -91,9 +88,7 @@ func flip(t testing.TB, fs vfs.FS, path string, off int64) {
 	if _, err := f.WriteAt(b, off); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(f.Sync(), f.Close()))
 }
 
 // TestQuarantineSurvivesRestart: a body found damaged does not come back with
@@ -107,9 +102,7 @@ func TestQuarantineSurvivesRestart(t *testing.T) {
 	data, _ := randBody(seeded(46), 500)
 	ref := mustPut(t, s, 1, data)
 	state.apply([]cluster.BodyRef{ref}, nil)
-	if err := s.Verify(t.Context(), 1, ref.ID); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Verify(t.Context(), 1, ref.ID))
 	g := only(t, s, 1)
 	flip(t, fs, g.segs[1].path, segHeaderLen+recHeaderLen+77)
 	if err := s.Verify(t.Context(), 1, ref.ID); !errors.Is(err, mailstore.ErrDamaged) {
@@ -156,9 +149,7 @@ func TestLastCopy(t *testing.T) {
 		state.sync()
 		reconcile(t, s, state)
 		g := only(t, s, 1)
-		if err := g.rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, g.rotateSegment(t.Context()))
 		path, at := g.segs[1].path, int64(segHeaderLen+recHeaderLen+77)
 		flip(t, fs, path, at)
 		if done, err := s.Scrub(t.Context(), 1); err != nil || done.Damaged != 1 {
@@ -182,9 +173,7 @@ func TestLastCopy(t *testing.T) {
 			t.Error("not complete with all bodies")
 		}
 
-		if err := g.rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, g.rotateSegment(t.Context()))
 		flip(t, fs, g.segs[2].path, at)
 		if done, err := s.Scrub(t.Context(), 1); err != nil || done.Damaged != 1 {
 			t.Fatalf("%+v, %v", done, err)
@@ -212,9 +201,7 @@ func TestNotesOfAnother(t *testing.T) {
 	if err := s.Verify(t.Context(), 1, ref.ID); !errors.Is(err, mailstore.ErrDamaged) {
 		t.Errorf("Verify: %v", err)
 	}
-	if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, only(t, s, 1).rotateSegment(t.Context()))
 	if done := reclaim(t, s); done.Segments != 1 {
 		t.Fatalf("%d segments rewritten", done.Segments)
 	}
@@ -274,9 +261,7 @@ func TestDamagedFiles(t *testing.T) {
 			mustClose(t, s)
 			flip(t, fs, "data/bodies/1/"+c.name, c.off)
 			if c.unindexed {
-				if err := fs.Remove("data/bodies/1/" + fileName(1, indexSuffix)); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, fs.Remove("data/bodies/1/"+fileName(1, indexSuffix)))
 			}
 			s = mustOpen(t, fs, opts)
 			for _, r := range refs[:9] {
@@ -308,9 +293,7 @@ func TestSetAside(t *testing.T) {
 		time.Sleep(100 * time.Hour)
 		flip(t, fs, "data/bodies/1/"+fileName(1, segSuffix), 3)
 		time.Sleep(100 * time.Hour)
-		if err := fs.Remove("data/bodies/1/" + fileName(1, indexSuffix)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, fs.Remove("data/bodies/1/"+fileName(1, indexSuffix)))
 		s = mustOpen(t, fs, opts)
 		defer mustClose(t, s)
 		reconcile(t, s, state)
@@ -403,9 +386,7 @@ func TestReclaimPassesOver(t *testing.T) {
 			refs = append(refs, mustPut(t, s, 1, data))
 		}
 		state.apply(refs, nil)
-		if err := g.rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, g.rotateSegment(t.Context()))
 		s.Dead(1, state.apply(nil, refs[:1]), refs[0].ID)
 	}
 	state.sync()

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestErasureDeadline checks that deleted bytes leave the files in time (P6, R17). A dead body in
@@ -142,9 +143,7 @@ func TestErasureAfterFullDisk(t *testing.T) {
 func onDisk(t testing.TB, fs vfs.FS, what string) bool {
 	t.Helper()
 	names, err := fs.List("data/bodies/1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, name := range names {
 		if strings.Contains(string(readAll(t, fs, "data/bodies/1/"+name)), what) {
 			return true
@@ -166,9 +165,7 @@ func TestLookWhileReclaimed(t *testing.T) {
 	reconcile(t, s, state)
 	g := only(t, s, 1)
 	seg := g.segs[1]
-	if err := g.rotateSegment(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, g.rotateSegment(t.Context()))
 	s.Dead(1, state.apply(nil, nil), ref.ID)
 	state.sync()
 	if done := reclaim(t, s); done.Segments != 1 {
@@ -233,9 +230,7 @@ func TestLastCopyWithClockSetBack(t *testing.T) {
 		s.Dead(1, state.apply(nil, nil), dead.ID)
 		state.sync()
 		g := only(t, s, 1)
-		if err := g.rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, g.rotateSegment(t.Context()))
 		flip(t, fs, g.segs[1].path, segHeaderLen+recHeaderLen+77)
 		if done, err := s.Scrub(t.Context(), 1); err != nil || done.Damaged != 1 {
 			t.Fatalf("%+v, %v", done, err)

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestReclaimOnFullDisk: dead bodies release their space even on a completely full
@@ -36,9 +37,7 @@ func TestReclaimOnFullDisk(t *testing.T) {
 		}
 		index := state.apply(refs, nil)
 		full.Store(i == 1)
-		if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, only(t, s, 1).rotateSegment(t.Context()))
 		state.apply(nil, refs)
 		for _, r := range refs {
 			s.Dead(1, index+1, r.ID)
@@ -78,9 +77,7 @@ func TestRescueOnFullDisk(t *testing.T) {
 	for range 2 {
 		data, _ := randBody(rng, 1000)
 		refs = append(refs, mustPut(t, s, 1, data))
-		if err := g.rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, g.rotateSegment(t.Context()))
 	}
 	awaitIndexes(t, s)
 	state.apply(refs, nil)
@@ -119,9 +116,7 @@ func TestScrubOnFullDisk(t *testing.T) {
 	for range 3 {
 		data, _ := randBody(rng, 1000)
 		mustPut(t, s, 1, data)
-		if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, only(t, s, 1).rotateSegment(t.Context()))
 	}
 	for _, seg := range only(t, s, 1).segs {
 		flip(t, mem, seg.path, segHeaderLen+recHeaderLen)

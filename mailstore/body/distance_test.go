@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestPushesOverlap: hundreds of small bodies reach a peer in about one round trip, also while
@@ -33,9 +34,7 @@ func TestPushesOverlap(t *testing.T) {
 				spreads = append(spreads, push())
 			}
 			for _, sp := range spreads {
-				if err := sp.Wait(t.Context(), 1); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, sp.Wait(t.Context(), 1))
 			}
 			if took := time.Since(start); took > trip*9/8 {
 				t.Errorf("the pushes took %v", took)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestEnsureWokenByPush: the entry comes first, its body a little later.
@@ -23,9 +23,7 @@ func TestEnsureWokenByPush(t *testing.T) {
 		synctest.Wait()
 		time.Sleep(10 * time.Millisecond)
 		n[0].Distribute(t.Context(), 1, ref.ID, data, []cluster.NodeID{n[1].id})
-		if err := <-done; err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, <-done)
 		if d := time.Since(begun); d != 10*time.Millisecond {
 			t.Errorf("woken after %v", d)
 		}
@@ -40,13 +38,9 @@ func TestEnsurePulls(t *testing.T) {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			bubble(t, nil, func(t *testing.T, net *fakeNet, n []*node) {
 				data, ref := randBody(seeded(22), size)
-				if err := n[2].Put(t.Context(), 1, ref.ID, data); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, n[2].Put(t.Context(), 1, ref.ID, data))
 				// The sender of the entry does not have it; another does.
-				if err := ensure(n[1], n[0].id, 1, ref); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, ensure(n[1], n[0].id, 1, ref))
 				if err := readBody(n[1].Store, 1, ref.ID); err != nil {
 					t.Error(err)
 				}
@@ -107,9 +101,7 @@ func TestEnsureNotHere(t *testing.T) {
 		})
 		// It turns up later, at a node that was down.
 		n[2].peers.down.Store(true)
-		if err := n[2].Put(t.Context(), 1, ref.ID, data); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n[2].Put(t.Context(), 1, ref.ID, data))
 		go func() {
 			time.Sleep(time.Second)
 			n[2].peers.down.Store(false)
@@ -123,7 +115,7 @@ func TestEnsureNotHere(t *testing.T) {
 // waitBubble waits for cond on the bubble's clock, for at most a minute of it.
 func waitBubble(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	waittest.Until(t, time.Minute, what, func() bool {
+	testkit.WaitUntil(t, time.Minute, what, func() bool {
 		synctest.Wait()
 		return cond()
 	})
@@ -156,9 +148,7 @@ func TestEnsureGone(t *testing.T) {
 		if d := time.Since(begun); d < time.Second || d > 2*time.Second {
 			t.Errorf("proven after %v", d)
 		}
-		if err := n[1].Reconcile(t.Context(), 1, n[1].state.live); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n[1].Reconcile(t.Context(), 1, n[1].state.live))
 		if n[1].Complete(1) {
 			t.Error("complete before the death was applied here")
 		}
@@ -241,9 +231,7 @@ func TestPullOutlivesEnsure(t *testing.T) {
 			return nil
 		}
 		data, ref := randBody(seeded(28), 3*maxRange)
-		if err := n[0].Put(t.Context(), 1, ref.ID, data); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n[0].Put(t.Context(), 1, ref.ID, data))
 		if err := ensure(n[1], n[0].id, 1, ref); err == nil {
 			t.Fatal("three calls of 3 s ended in 5 s")
 		}
@@ -261,9 +249,7 @@ func TestSickMemberIsAskedLast(t *testing.T) {
 	tune := func(o *Options) { o.IsSick = func(id cluster.NodeID) bool { return id == sick } }
 	bubble(t, tune, func(t *testing.T, _ *fakeNet, n []*node) {
 		g, err := n[0].ensureGroup(1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, sick = range others(n[0]) {
 			if got := g.fetchSources(sick, 0); len(got) != 2 || got[1] != sick {
 				t.Errorf("the order is %v, and %s is sick", got, sick)

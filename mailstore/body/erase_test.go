@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/disk"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // writeZeros is PunchHole for file systems in memory.
@@ -62,9 +63,7 @@ func newErasing(t *testing.T, fs vfs.FS, punch func(vfs.File, int64, int64) erro
 	}
 	e.state.apply(e.refs, nil)
 	e.state.sync()
-	if err := only(t, e.s, 1).rotateSegment(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, only(t, e.s, 1).rotateSegment(t.Context()))
 	return e
 }
 
@@ -100,15 +99,11 @@ func (e *erasing) checkErased() {
 	g := only(e, e.s, 1)
 	awaitIndexes(e, e.s)
 	names, err := e.s.fs.List(g.dir)
-	if err != nil {
-		e.Fatal(err)
-	}
+	testkit.NoError(e, err)
 	var all []byte
 	for _, name := range names {
 		b, err := g.readFile(name)
-		if err != nil {
-			e.Fatal(err)
-		}
+		testkit.NoError(e, err)
 		all = append(all, b...)
 	}
 	for i, ref := range e.refs {
@@ -137,17 +132,13 @@ func (e *erasing) checkErased() {
 func TestEraseInPlace(t *testing.T) {
 	t.Chdir(t.TempDir())
 	f, err := vfs.Default.Create("probe", vfs.WriteCategoryUnspecified)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if err := errors.Join(disk.PunchHole(f, 0, 1), f.Close()); errors.Is(err, errors.ErrUnsupported) {
 		t.Skip("this file system has no holes")
 	}
 	allocated := func() int64 {
 		st, err := os.Stat("data/bodies/1/00000001.seg")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return st.Sys().(*syscall.Stat_t).Blocks * 512
 	}
 	synctest.Test(t, func(t *testing.T) {
@@ -225,9 +216,7 @@ func TestScanAfterErasure(t *testing.T) {
 		e.kill(0, 100, 219)
 		e.reclaimAtDeadline()
 		mustClose(t, e.s)
-		if err := fs.Remove("data/bodies/1/00000001.idx"); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, fs.Remove("data/bodies/1/00000001.idx"))
 		e.open(fs)
 		e.reclaimAtDeadline()
 		e.checkErased()
@@ -244,9 +233,8 @@ func TestEraseUnderReader(t *testing.T) {
 		var held [2]*Handle
 		for i := range held {
 			var err error
-			if held[i], err = e.s.Open(1, e.refs[i].ID); err != nil {
-				t.Fatal(err)
-			}
+			held[i], err = e.s.Open(1, e.refs[i].ID)
+			testkit.NoError(t, err)
 		}
 		e.kill(2)
 		if done := e.reclaimAtDeadline(); done.Erased != 1 {
@@ -419,9 +407,7 @@ func BenchmarkErase(b *testing.B) {
 	s := mustOpen(b, vfs.Default, opts)
 	reconcile(b, s, state)
 	g, err := s.ensureGroup(1)
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	var refs []cluster.BodyRef
 	filler, _ := randBody(seeded(63), 2040)
 	for range 1000 {
@@ -450,9 +436,7 @@ func BenchmarkErase(b *testing.B) {
 			if way == "rewrite" {
 				s.opts.PunchHole = func(vfs.File, int64, int64) error { return errors.ErrUnsupported }
 			}
-			if err := g.rotateSegment(b.Context()); err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, g.rotateSegment(b.Context()))
 			emptyJournal(b, s)
 			counted, written := s.Stats().ReclaimWritten, kernel()
 			for b.Loop() {

@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // degraded is a disk that sometimes fails reads or is full.
@@ -36,7 +36,7 @@ func (a *degraded) MaybeError(op errorfs.Op) error {
 // TestDegradedDisk: despite temporary disk faults and power losses, every acknowledged,
 // referenced body is readable once the disk recovers.
 func TestDegradedDisk(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for seed := range uint64(24) {
 		degradedDisk(t, seed)
 	}

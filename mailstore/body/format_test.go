@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // goldenSegment is a segment of three records in two batches.
@@ -88,7 +88,7 @@ func golden() map[string][]byte {
 func TestGolden(t *testing.T) {
 	for name, b := range golden() {
 		path := filepath.Join("testdata", name+".hex")
-		goldentest.Check(t, path, hex.Dump(b))
+		testkit.CheckGolden(t, path, hex.Dump(b))
 	}
 }
 
@@ -252,9 +252,7 @@ func FuzzTail(f *testing.F) {
 			return mask != 0 && i >= int(e.off) && i < int(e.off)+recHeaderLen+int(e.size)
 		}
 		sc, err := scanSegment(bytes.NewReader(append(b, tail...)), 7, 3)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var want []indexEntry
 		for _, e := range entries {
 			if !hit(e) {

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fakeState is a replicated state reduced to what Liveness asks of it.
@@ -144,18 +145,14 @@ func mustOpenWith(t testing.TB, fs vfs.FS, j *journal.Journal, opts Options) *St
 func newJournal(t testing.TB, fs vfs.FS, dir string) *journal.Journal {
 	t.Helper()
 	j, err := journal.Open(fs, dir, journal.Options{Fatal: func(err error) { t.Error(err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return j
 }
 
 // emptyJournal has the store sync its segments, so that the journal can repair nothing.
 func emptyJournal(t testing.TB, s *Store) {
 	t.Helper()
-	if err := s.journal.Renew(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.journal.Renew())
 }
 
 // mustClose closes a store and its journal.

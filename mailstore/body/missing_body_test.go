@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestHealIgnoresALaggingMember: a member that has not applied the entry that
@@ -38,9 +39,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 					// The queue is empty, as after a first scan that was
 					// before the entry; then a client asks in vain.
 					empty := newState()
-					if err := n[0].Reconcile(t.Context(), 1, empty.live); err != nil {
-						t.Fatal(err)
-					}
+					testkit.NoError(t, n[0].Reconcile(t.Context(), 1, empty.live))
 					n[1].peers.down.Store(true)
 					for _, r := range refs {
 						if h, err := n[0].Fetch(t.Context(), 1, r); err == nil {
@@ -54,9 +53,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 				} else {
 					reconcile(t, n[0].Store, n[0].state)
 					g := only(t, n[0].Store, 1)
-					if err := g.rotateSegment(t.Context()); err != nil {
-						t.Fatal(err)
-					}
+					testkit.NoError(t, g.rotateSegment(t.Context()))
 					for _, r := range refs {
 						p, _ := g.tab.get(keyOf(r.ID))
 						flip(t, n[0].fs, g.segs[p.seq].path, int64(p.off)+recHeaderLen)
@@ -158,9 +155,7 @@ func TestCommittedEntryKeepsItsBody(t *testing.T) {
 	st.apply(nil, nil)
 	st.sync()
 	reconcile(t, s, st)
-	if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, only(t, s, 1).rotateSegment(t.Context()))
 	s.Backfill(1, 2, []cluster.BodyRef{kept, refused}) // committed, not applied
 	if done := reclaim(t, s); done.Freed != 0 {
 		t.Errorf("%d bodies freed that a committed entry names", done.Freed)

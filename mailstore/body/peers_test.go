@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fakeNet joins the stores of one test by function calls.
@@ -134,9 +135,7 @@ func TestDistributeAndEnsure(t *testing.T) {
 			data, ref := randBody(rng, 10+i*500)
 			refs = append(refs, ref)
 			sp := n[0].Distribute(t.Context(), 1, ref.ID, data, others(n[0]))
-			if err := n[0].Put(t.Context(), 1, ref.ID, data); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, n[0].Put(t.Context(), 1, ref.ID, data))
 			if err := sp.Wait(t.Context(), 2); err != nil {
 				t.Fatalf("Wait: %v", err)
 			}
@@ -183,9 +182,7 @@ func TestSlowPeerHoldsNobody(t *testing.T) {
 		for range 50 {
 			data, ref := randBody(rng, 8<<10)
 			last = n[0].Distribute(t.Context(), 1, ref.ID, data, others(n[0]))
-			if err := last.Wait(t.Context(), 1); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, last.Wait(t.Context(), 1))
 		}
 		if d := time.Since(begun); d != 0 {
 			t.Errorf("took %v", d)
@@ -253,9 +250,7 @@ func TestLyingPeer(t *testing.T) {
 		if err := n[0].Put(t.Context(), 1, ref.ID, wrong); err != nil { // Put does not hash
 			t.Fatal(err)
 		}
-		if err := n[2].Put(t.Context(), 1, ref.ID, data); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n[2].Put(t.Context(), 1, ref.ID, data))
 		if err := ensure(n[1], n[0].id, 1, ref); err != nil {
 			t.Errorf("Ensure: %v", err)
 		}
@@ -290,9 +285,7 @@ func TestBadAmongMany(t *testing.T) {
 		from.mu.Unlock()
 
 		g, err := n[1].ensureGroup(1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		left, err := g.fetchInto(t.Context(), n[1].net.backPulls, n[0].id, 1, refs)
 		if err != nil || len(left) != 2 || !slices.Contains(left, altered) || !slices.Contains(left, unreadable) {
 			t.Errorf("%d of %d bodies did not come: %v", len(left), len(refs), err)
@@ -317,9 +310,7 @@ func TestGoneChecksAtBothEnds(t *testing.T) {
 			}
 		}
 		g, err := n[1].ensureGroup(1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		w, _ := g.registerWaiter(5, []cluster.BodyRef{ref})
 		g.proveGone(ref.ID, 4)
 		select {
@@ -358,16 +349,12 @@ func TestFetchReadThrough(t *testing.T) {
 				for _, o := range n {
 					o.state.apply([]cluster.BodyRef{ref}, nil)
 				}
-				if err := n[2].Put(t.Context(), 1, ref.ID, data); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, n[2].Put(t.Context(), 1, ref.ID, data))
 				if !known {
 					ref.Size = 0
 				}
 				h, err := n[1].Fetch(t.Context(), 1, ref)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				if err := readHandle(h, ref.ID); err != nil {
 					t.Error(err)
 				}
@@ -428,9 +415,7 @@ func TestBackfillOfAnEmptyNode(t *testing.T) {
 		if n[2].Complete(1) {
 			t.Error("complete before Reconcile")
 		}
-		if err := n[2].Reconcile(t.Context(), 1, n[2].state.live); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n[2].Reconcile(t.Context(), 1, n[2].state.live))
 		if m := n[2].Stats().Missing; m != len(refs) || n[2].Complete(1) {
 			t.Errorf("%d missing; complete: %v", m, n[2].Complete(1))
 		}
@@ -480,9 +465,7 @@ func TestBackfillQueueIsBounded(t *testing.T) {
 		late := refs[99]
 		n[2].state.apply(refs[:99], nil)
 		g, err := n[2].ensureGroup(1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		g.back.limit = 8
 		reconcile(t, n[2].Store, n[2].state)
 		n[2].Backfill(1, 2, []cluster.BodyRef{late})
@@ -529,9 +512,7 @@ func TestReportsReachTheLeader(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { n[0].runWithJobs(ctx) })
 		data, ref := randBody(seeded(37), 10)
-		if err := n[0].Distribute(ctx, 1, ref.ID, data, others(n[0])).Wait(ctx, 2); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, n[0].Distribute(ctx, 1, ref.ID, data, others(n[0])).Wait(ctx, 2))
 		mustPut(t, n[0].Store, 1, data)
 		if !n[0].HasSpace(1) {
 			t.Error("no room although all have some")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // prepareBackfill gives the last node a state whose bodies only the first has.
@@ -21,9 +22,7 @@ func prepareBackfill(t *testing.T, n []*node, count, size, queue int) {
 	}
 	n[2].state.apply(refs, nil)
 	g, err := n[2].ensureGroup(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	g.back.limit = queue
 	reconcile(t, n[2].Store, n[2].state)
 }

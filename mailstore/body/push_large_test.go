@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // narrowLinks lets the pieces for each node pass one at a time.
@@ -50,9 +51,7 @@ func TestLargeBodyOnANarrowLink(t *testing.T) {
 		gate := make(chan error)
 		go func() { gate <- n[1].Ensure(ctx, 1, n[0].id, 1, []cluster.BodyRef{ref}) }()
 		h, err := n[2].Fetch(t.Context(), 1, ref)
-		if err := errors.Join(err, <-gate, large.Wait(ctx, 2)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(err, <-gate, large.Wait(ctx, 2)))
 		if err := readHandle(h, ref.ID); err != nil {
 			t.Error(err)
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func reconcile(t testing.TB, s *Store, state *fakeState) {
@@ -30,7 +30,7 @@ func reconcile(t testing.TB, s *Store, state *fakeState) {
 func awaitIndexes(t testing.TB, s *Store) {
 	t.Helper()
 	g := only(t, s, 1)
-	waittest.Until(t, time.Minute, "index files", func() bool {
+	testkit.WaitUntil(t, time.Minute, "index files", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		for _, seg := range g.segs {
@@ -93,9 +93,7 @@ func TestFreeOnlyWhenDurablyDead(t *testing.T) {
 	s.Dead(1, state.apply(nil, []cluster.BodyRef{ref}), ref.ID)
 	expect("not durable", 0)
 	h, err := s.Open(1, ref.ID)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	state.sync()
 	expect("dead", 1)
 	if err := readHandle(h, ref.ID); err != nil {
@@ -154,9 +152,7 @@ func TestFreedWhileMoved(t *testing.T) {
 	s.Dead(1, state.apply(nil, refs[:3]), refs[0].ID, refs[1].ID, refs[2].ID)
 	state.sync()
 	g := only(t, s, 1)
-	if err := g.rotateSegment(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, g.rotateSegment(t.Context()))
 	hold.Store(true)
 	var wg sync.WaitGroup
 	wg.Go(func() { reclaim(t, s) })
@@ -193,9 +189,7 @@ func TestRewriteGivesSpaceBack(t *testing.T) {
 	held := make([]*Handle, 0, 3)
 	for _, i := range []int{0, 100, 299} {
 		h, err := s.Open(1, refs[i].ID)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		held = append(held, h)
 	}
 	before := s.Stats().DiskBytes
@@ -236,9 +230,7 @@ func TestRewriteGivesSpaceBack(t *testing.T) {
 func fileNames(t testing.TB, fs vfs.FS) []string {
 	t.Helper()
 	names, err := fs.List("data/bodies/1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var files []string
 	for _, n := range names {
 		if strings.HasSuffix(n, segSuffix) || strings.HasSuffix(n, indexSuffix) {
@@ -359,9 +351,7 @@ func TestReclaimSyncOrder(t *testing.T) {
 	state.apply(refs, nil)
 	s.Dead(1, state.apply(nil, refs[1:]), refs[1].ID, refs[2].ID, refs[3].ID)
 	state.sync()
-	if err := only(t, s, 1).rotateSegment(context.Background()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, only(t, s, 1).rotateSegment(context.Background()))
 	ops = nil
 	reclaim(t, s)
 	mu.Lock()

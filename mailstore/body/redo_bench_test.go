@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // BenchmarkPut4K puts small bodies; each waits for the journal's Linger.
@@ -42,16 +43,13 @@ func benchPut(b *testing.B, writers, groups int, deliver bool) {
 	if err == nil {
 		err = j.Settle()
 	}
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	defer mustClose(b, s)
 	entries := make([]*journal.Writer, groups)
 	for g := range groups {
 		mustPut(b, s, cluster.GroupID(g+1), []byte("first"))
-		if entries[g], err = j.Stream(journal.Stream{Group: cluster.GroupID(g + 1), Kind: journal.KindLog}, nil); err != nil {
-			b.Fatal(err)
-		}
+		entries[g], err = j.Stream(journal.Stream{Group: cluster.GroupID(g + 1), Kind: journal.KindLog}, nil)
+		testkit.NoError(b, err)
 	}
 	syncs := func() uint64 {
 		st := s.Stats()
@@ -110,8 +108,6 @@ func benchPut(b *testing.B, writers, groups int, deliver bool) {
 // cpuTime is what the process has used, in user and system mode.
 func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

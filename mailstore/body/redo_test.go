@@ -16,7 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestJournalSpares: small bodies need no segment sync, unlike large ones and the
@@ -75,13 +75,9 @@ func TestJournalRenew(t *testing.T) {
 		data, _ = randBody(rng, 3000)
 		refs = append(refs, mustPut(t, s, 1, data), mustPut(t, s, 2, data))
 	}
-	if err := s.journal.Renew(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.journal.Renew())
 	names, err := fs.List("data/journal")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, n := range names {
 		if bytes.Contains(readAll(t, fs, "data/journal/"+n), data[:100]) {
 			t.Errorf("%s holds a body", n)
@@ -113,9 +109,7 @@ func TestMarks(t *testing.T) {
 	j, err := journal.Open(fs, "data/journal", journal.Options{
 		Fatal: func(err error) { t.Error(err) }, SegmentSize: 16 << 20, Segments: 3,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	opts := testOpts(t)
 	opts.SegmentSize = 64 << 20
 	s := mustOpenWith(t, fs, j, opts)
@@ -136,7 +130,7 @@ func TestMarks(t *testing.T) {
 		})
 		if want < first+markEvery {
 			want += recHeaderLen + 60<<10
-			waittest.Until(t, time.Minute, "the writer to go on while the journal hangs", func() bool {
+			testkit.WaitUntil(t, time.Minute, "the writer to go on while the journal hangs", func() bool {
 				st, err := mem.Stat(path)
 				return err == nil && st.Size() >= want
 			})
@@ -149,15 +143,11 @@ func TestMarks(t *testing.T) {
 	wg.Wait()
 	whole := readAll(t, mem, path)
 	h, err := parseSegHeader(whole)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var marks []int
 	for off := segHeaderLen; off < len(whole); {
 		r, err := parseRecHeader(whole[off:], h.salt, uint32(off))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if r.flags&flagBatch != 0 {
 			marks = append(marks, off)
 		}
@@ -244,9 +234,7 @@ func TestRedoIdentity(t *testing.T) {
 	})
 	t.Run("gone", func(t *testing.T) {
 		fs, refs := build()
-		if err := fs.Remove(path); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, fs.Remove(path))
 		if n, st := have(fs, refs); n != 0 || st.Redone != 0 || st.RedoStale != 5 {
 			t.Errorf("%d bodies, %+v", n, st)
 		}
@@ -310,24 +298,16 @@ func TestRedoMalformed(t *testing.T) {
 	s := mustOpen(t, fs, testOpts(t))
 	data, _ := randBody(seeded(85), 100)
 	mustPut(t, s, 1, data)
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Close())
 	j := s.journal
 	w, err := j.Stream(journal.Stream{Group: 1, Kind: journal.KindBody}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	tk, err := w.Append([]byte("from a later version"))
 	if err == nil {
 		err = tk.Wait()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := j.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, j.Close())
 	if _, err := openStore(fs, testOpts(t)); !errors.Is(err, errFormat) {
 		t.Errorf("Open: %v", err)
 	}
@@ -347,9 +327,7 @@ func TestEnsureShares(t *testing.T) {
 	}))
 	s := mustOpen(t, fs, testOpts(t))
 	entries, err := s.journal.Stream(journal.Stream{Group: 1, Kind: journal.KindLog}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	rng := seeded(86)
 	data, _ := randBody(rng, 500)
 	mustPut(t, s, 1, data)
@@ -376,14 +354,10 @@ func TestEnsureShares(t *testing.T) {
 		t.Errorf("reading: %v", err)
 	}
 	tk, err := entries.Append([]byte("entry"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	held.Store(false)
 	close(gate)
-	if err := tk.Wait(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, tk.Wait())
 	crashed := mem.CrashClone(vfs.CrashCloneCfg{}) // the entry is acknowledged
 	if err := errors.Join(<-put); err != nil {
 		t.Errorf("Put: %v", err)
@@ -419,9 +393,7 @@ func TestEnsureThenCrash(t *testing.T) {
 		opts.SegmentSize = 32 << 10
 		s := mustOpen(t, errorfs.Wrap(c.mem, c), opts)
 		entries, err := s.journal.Stream(journal.Stream{Group: 1, Kind: journal.KindLog}, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var wg sync.WaitGroup
 		for i := range 3 {
 			wg.Go(func() {

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // A scrub that is interrupted after every segment reads each body once.
@@ -16,9 +18,7 @@ func TestResumeScrub(t *testing.T) {
 	for range segments {
 		data, _ := randBody(rng, 100)
 		mustPut(t, s, 1, data)
-		if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, only(t, s, 1).rotateSegment(t.Context()))
 	}
 	var after uint32
 	for run := 1; run <= segments; run++ {

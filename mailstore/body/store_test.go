@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestTableAgainstMap(t *testing.T) {
@@ -113,9 +113,7 @@ func TestHandleReadAt(t *testing.T) {
 	ref := mustPut(t, s, 1, data)
 	mustPut(t, s, 1, []byte("a neighbour"))
 	h, err := s.Open(1, ref.ID)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, c := range []struct {
 		off, n int
 		want   []byte
@@ -197,7 +195,7 @@ func TestGroupCommit(t *testing.T) {
 		put(d, r) // a second writer of the same body joins the first
 	}
 	g := only(t, s, 1)
-	waittest.Until(t, time.Minute, "the queue to fill", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the queue to fill", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		joined := 0
@@ -214,13 +212,13 @@ func TestGroupCommit(t *testing.T) {
 			t.Errorf("a cancelled Put: %v", err)
 		}
 	})
-	waittest.Until(t, time.Minute, "the late one", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the late one", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return len(g.queue) == n+1
 	})
 	cancel()
-	waittest.Until(t, time.Minute, "the late one to leave", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the late one to leave", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return len(g.queue) == n
@@ -265,7 +263,7 @@ func TestCloseUnderPut(t *testing.T) {
 	<-entered
 	g := only(t, s, 1)
 	put()
-	waittest.Until(t, time.Minute, "the second one to wait", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the second one to wait", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return len(g.queue) == 1
@@ -275,7 +273,7 @@ func TestCloseUnderPut(t *testing.T) {
 			t.Errorf("Close: %v", err)
 		}
 	})
-	waittest.Until(t, time.Minute, "the writer to hear of it", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the writer to hear of it", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return g.closing && len(g.kick) == 0
@@ -387,9 +385,7 @@ func BenchmarkPut8K(b *testing.B) {
 			opts := testOpts(b)
 			opts.SegmentSize = 256 << 20
 			s, err := Open(vfs.Default, b.TempDir(), newJournal(b, vfs.Default, b.TempDir()), opts)
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			defer mustClose(b, s)
 			b.SetBytes(8 << 10)
 			b.ReportAllocs()
@@ -425,9 +421,7 @@ func BenchmarkPut8K(b *testing.B) {
 
 func BenchmarkRead8K(b *testing.B) {
 	s, err := Open(vfs.Default, b.TempDir(), newJournal(b, vfs.Default, b.TempDir()), testOpts(b))
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	defer mustClose(b, s)
 	data, _ := randBody(seeded(1), 8<<10)
 	ref := mustPut(b, s, 1, data)
@@ -436,9 +430,7 @@ func BenchmarkRead8K(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		h, err := s.Open(1, ref.ID)
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 		if _, err := h.ReadAt(buf, 0); err != nil {
 			b.Fatal(err)
 		}

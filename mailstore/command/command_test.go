@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
 
@@ -186,9 +186,7 @@ func TestGolden(t *testing.T) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			golden(t, name, b)
 			back, err := Decode(b)
 			if err != nil || !proto.Equal(back, c) {
@@ -201,20 +199,17 @@ func TestGolden(t *testing.T) {
 		Changed: []*pb.UIDRange{{First: 5, Last: 6}}, Modified: []uint32{7, 300}, Expunged: []*pb.UIDRange{{First: 8, Last: 9}}, Mailbox: 10,
 		UidValidity: 11, More: true, Version: 12,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	golden(t, "result", res)
-	if res, err = EncodeResult(&pb.Result{Results: []*pb.Result{{Modseq: 5}, {}, {Code: pb.Code_OVER_QUOTA}}}); err != nil {
-		t.Fatal(err)
-	}
+	res, err = EncodeResult(&pb.Result{Results: []*pb.Result{{Modseq: 5}, {}, {Code: pb.Code_OVER_QUOTA}}})
+	testkit.NoError(t, err)
 	golden(t, "result_batch", res)
 }
 
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name+".hex")
-	goldentest.Check(t, path, hex.EncodeToString(got)+"\n")
+	testkit.CheckGolden(t, path, hex.EncodeToString(got)+"\n")
 }
 
 func TestValidate(t *testing.T) {
@@ -386,9 +381,7 @@ func TestErr(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	for _, c := range samples() {
 		b, err := Encode(c)
-		if err != nil {
-			f.Fatal(err)
-		}
+		testkit.NoError(f, err)
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -400,9 +393,7 @@ func FuzzDecode(f *testing.F) {
 			return
 		}
 		again, err := Encode(c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		back, err := Decode(again)
 		if err != nil || !proto.Equal(back, c) {
 			t.Fatalf("%v came back as %v, %v", c, back, err)

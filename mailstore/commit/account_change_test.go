@@ -3,6 +3,7 @@ package commit_test
 import (
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -19,9 +20,7 @@ func TestRemovalTakesConcurrentForward(t *testing.T) {
 			c.Add = alias
 			return nil
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	addAlias()
 	attempts := 0
@@ -33,9 +32,7 @@ func TestRemovalTakesConcurrentForward(t *testing.T) {
 		}
 		return s.Commit.SetForward(t.Context(), alias, []string{"anna@example.net"})
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	addAlias()
 	targets, err := s.Open(id).Forwards(alias)
 	if err != nil || len(targets) > 0 {

@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/job"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -41,9 +41,7 @@ func TestAddAccountRefused(t *testing.T) {
 	if _, err := s.Commit.AddAccount(ctx, commit.AddAccount{Address: "d@example.org", Verifier: "junk"}); err == nil {
 		t.Error("a junk verifier is accepted")
 	}
-	if err := s.Commit.AddAddress(ctx, a, "post@example.org"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.AddAddress(ctx, a, "post@example.org"))
 	if err := s.Commit.AddAddress(ctx, b, "POST@example.org"); !errors.Is(err, mailstore.ErrExists) {
 		t.Errorf("a taken address: %v", err)
 	}
@@ -104,9 +102,7 @@ func TestPasswordAndSuspension(t *testing.T) {
 	if again, err := login("anna@example.org"); err != nil || again.Version != l.Version {
 		t.Errorf("the version changed by itself: %v", err)
 	}
-	if err := s.Commit.SetPassword(ctx, a.ID(), []byte("second")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetPassword(ctx, a.ID(), []byte("second")))
 	l2, err := login("anna@example.org")
 	if err != nil || l2.Version == l.Version || len(l2.Verifiers) != 1 || l2.Verifiers[0].Check([]byte("first")) || !l2.Verifiers[0].Check([]byte("second")) {
 		t.Fatalf("%+v, %v", l2, err)
@@ -117,9 +113,7 @@ func TestPasswordAndSuspension(t *testing.T) {
 		}
 	}
 	for range 2 {
-		if err := s.Commit.SuspendAccount(ctx, a.ID()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Commit.SuspendAccount(ctx, a.ID()))
 	}
 	l3, err := login("anna@example.org")
 	if !errors.Is(err, mailstore.ErrSuspended) || l3 == nil || l3.Version == l2.Version {
@@ -130,9 +124,7 @@ func TestPasswordAndSuspension(t *testing.T) {
 		t.Errorf("a suspended account changes: %v", err)
 	}
 	for range 2 {
-		if err := s.Commit.ResumeAccount(ctx, a.ID()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Commit.ResumeAccount(ctx, a.ID()))
 	}
 	if _, err := s.Commit.Create(ctx, a, "New", 0); err != nil {
 		t.Error(err)
@@ -184,9 +176,7 @@ func TestInterruptedChangesAreFinished(t *testing.T) {
 		t.Helper()
 		r := s.Directory().Read()
 		row, ok, err := r.Account(id)
-		if err := errors.Join(err, r.Close()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(err, r.Close()))
 		if !ok {
 			return 0
 		}
@@ -243,9 +233,7 @@ func TestInterruptedChangesAreFinished(t *testing.T) {
 			func(t *testing.T, s *storetest.Stack, id mailstore.AccountID) {
 				r := s.Directory().Read()
 				row, _, err := r.Account(id)
-				if err := errors.Join(err, r.Close()); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, errors.Join(err, r.Close()))
 				if q, err := s.Open(id).Quota(); err != nil || q.LimitBytes != row.QuotaBytes || q.LimitMessages != row.QuotaMessages {
 					t.Errorf("%+v beside %d, %d; %v", q, row.QuotaBytes, row.QuotaMessages, err)
 				}
@@ -294,9 +282,7 @@ func TestInterruptedChangesAreFinished(t *testing.T) {
 					}
 					if name == "open" {
 						if target, err := s.Lookup.Route(ctx, "new", "example.org"); err == nil {
-							if err := s.Commit.CloseAccount(ctx, target.Account); err != nil {
-								t.Fatal(err)
-							}
+							testkit.NoError(t, s.Commit.CloseAccount(ctx, target.Account))
 						}
 					}
 				}
@@ -324,15 +310,11 @@ func TestLostInGroup(t *testing.T) {
 		}
 		return nil
 	})
-	if err := errors.Join(err, r.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, r.Close()))
 	b, err := command.Encode(&pb.Command{Op: &pb.Command_SetAccountStatus{SetAccountStatus: &pb.SetAccountStatus{
 		Id: uint64(id), Status: pb.AccountStatus_SUSPENDED,
 	}}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := s.Solo(cluster.Directory).Propose(ctx, cluster.Proposal{Op: commit.NewOp(), First: s.Directory().Time(), Command: b}); err != nil {
 		t.Fatal(err)
 	}
@@ -342,9 +324,7 @@ func TestLostInGroup(t *testing.T) {
 	d := s.Commit.NewDriver()
 	for d.Step(ctx) {
 	}
-	if err := s.Commit.ResumeAccount(ctx, id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.ResumeAccount(ctx, id))
 	if got := names(t, s.Open(id)); len(got) != 6 {
 		t.Errorf("mailboxes %q", got)
 	}
@@ -366,9 +346,7 @@ func TestQuotaRace(t *testing.T) {
 	wg.Wait()
 	r := s.Directory().Read()
 	row, _, err := r.Account(a.ID())
-	if err := errors.Join(err, r.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, r.Close()))
 	if q, err := a.Quota(); err != nil || q.LimitBytes != row.QuotaBytes {
 		t.Errorf("%+v beside %d, %v", q, row.QuotaBytes, err)
 	}
@@ -403,9 +381,7 @@ func TestQuotaRaceBetweenNodes(t *testing.T) {
 		dir.OnRead(func() error { catchUp(); return nil })
 		return nil
 	})
-	if err := s.Commit.SetQuota(ctx, a.ID(), 1000, 0); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetQuota(ctx, a.ID(), 1000, 0))
 	catchUp()
 	if q, err := a.Quota(); err != nil || q.LimitBytes != 2000 {
 		t.Errorf("%+v, %v", q, err)
@@ -417,10 +393,8 @@ func TestDriverRuns(t *testing.T) {
 	a := s.Account("anna@example.org", "pw")
 	stop := runDriver(s)
 	defer stop()
-	if err := s.Commit.CloseAccount(ctx, a.ID()); err != nil {
-		t.Fatal(err)
-	}
-	waittest.Until(t, time.Minute, "the purge", func() bool {
+	testkit.NoError(t, s.Commit.CloseAccount(ctx, a.ID()))
+	testkit.WaitUntil(t, time.Minute, "the purge", func() bool {
 		m, _ := s.MailState(a.Group())
 		return !needsPurge(t, m)
 	})
@@ -430,9 +404,7 @@ func needsPurge(t testing.TB, m *state.Mail) bool {
 	t.Helper()
 	r := m.Read()
 	needs, err := r.NeedsPurge()
-	if err := errors.Join(err, r.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, r.Close()))
 	return needs
 }
 
@@ -453,9 +425,7 @@ func TestOldRecordsArePurged(t *testing.T) {
 	propose := func(c *pb.Command) {
 		t.Helper()
 		b, err := command.Encode(c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := s.Solo(cluster.Directory).Propose(ctx, cluster.Proposal{Op: commit.NewOp(), First: s.Directory().Time(), Command: b}); err != nil {
 			t.Fatal(err)
 		}
@@ -473,9 +443,7 @@ func TestOldRecordsArePurged(t *testing.T) {
 		r := s.Directory().Read()
 		defer r.Close()
 		h, err := r.AuditHead()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return h.Records
 	}
 	if n := kept(); n != 20 {

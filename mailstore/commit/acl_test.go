@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -23,18 +24,14 @@ func grant(t testing.TB, s *storetest.Stack, owner *lookup.Account, name string,
 	if !ok {
 		t.Fatal(rights)
 	}
-	if err := s.Commit.SetACL(ctx, owner, mailbox(t, owner, name).ID, to.ID(), commit.Set, r); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetACL(ctx, owner, mailbox(t, owner, name).ID, to.ID(), commit.Set, r))
 }
 
 // granted describes what an account may do with another's mailboxes.
 func granted(t testing.TB, owner, by *lookup.Account) string {
 	t.Helper()
 	all, err := owner.As(by.ID()).Granted()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var out []string
 	for _, g := range all {
 		out = append(out, g.Name+":"+lookup.FormatRights(g.Rights))
@@ -45,17 +42,15 @@ func granted(t testing.TB, owner, by *lookup.Account) string {
 func owners(t testing.TB, s *storetest.Stack, a *lookup.Account) []mailstore.AccountID {
 	t.Helper()
 	ids, err := s.Lookup.SharedWith(a.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return ids
 }
 
 func TestSetACL(t *testing.T) {
 	s := storetest.New(t)
 	alice, bob, carol := s.Account("alice@example.org", "x"), s.Account("bob@example.org", "x"), s.Account("carol@example.org", "x")
-	must[mailstore.MailboxID](t)(s.Commit.Create(ctx, alice, "Team", 0))
-	must[mailstore.MailboxID](t)(s.Commit.Create(ctx, alice, "Other", 0))
+	testkit.Must(s.Commit.Create(ctx, alice, "Team", 0))
+	testkit.Must(s.Commit.Create(ctx, alice, "Other", 0))
 	grant(t, s, alice, "Team", bob, "lrs")
 	grant(t, s, alice, "INBOX", bob, "p")
 	grant(t, s, alice, "Team", carol, "lra")
@@ -108,9 +103,7 @@ func TestSetACL(t *testing.T) {
 		t.Error(got)
 	}
 	// Nor when its mailbox is deleted.
-	if err := s.Commit.Delete(ctx, alice, "Team"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Delete(ctx, alice, "Team"))
 	if got := owners(t, s, carol); len(got) != 0 {
 		t.Error(got)
 	}
@@ -120,8 +113,8 @@ func TestSetACL(t *testing.T) {
 func TestActor(t *testing.T) {
 	s := storetest.New(t)
 	alice, bob := s.Account("alice@example.org", "x"), s.Account("bob@example.org", "x")
-	team := must[mailstore.MailboxID](t)(s.Commit.Create(ctx, alice, "Team", 0))
-	other := must[mailstore.MailboxID](t)(s.Commit.Create(ctx, alice, "Other", 0))
+	team := testkit.Must(s.Commit.Create(ctx, alice, "Team", 0))
+	other := testkit.Must(s.Commit.Create(ctx, alice, "Other", 0))
 	shared := alice.As(bob.ID())
 	appendTo(t, s, alice, team, "one", mailstore.FlagSeen|mailstore.FlagDeleted, "kept")
 	refused := func(err error) {
@@ -168,19 +161,15 @@ func TestActor(t *testing.T) {
 	everyRefusal()
 	// Whose own account is suspended changes nothing elsewhere either.
 	grant(t, s, alice, "Team", bob, "lrswipkxtea")
-	if err := s.Commit.SuspendAccount(ctx, bob.ID()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SuspendAccount(ctx, bob.ID()))
 	everyRefusal()
 	refused(s.Commit.SetACL(ctx, shared, team, bob.ID(), commit.Remove, mailstore.RightInsert))
-	if err := s.Commit.ResumeAccount(ctx, bob.ID()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.ResumeAccount(ctx, bob.ID()))
 
 	grant(t, s, alice, "Team", bob, "lrits")
-	must[commit.Appended](t)(s.Commit.Append(ctx, shared, team, []commit.AppendMessage{msg}, 0)) // \Draft and the keyword are lost
-	must[commit.StoreResult](t)(s.Commit.Store(ctx, shared, team, everything, commit.FlagChange{Mode: commit.Remove, Flags: mailstore.FlagSeen | mailstore.FlagDraft}))
-	must[commit.StoreResult](t)(s.Commit.Store(ctx, shared, team, everything, commit.FlagChange{Mode: commit.Set, Flags: mailstore.FlagFlagged}))
+	testkit.Must(s.Commit.Append(ctx, shared, team, []commit.AppendMessage{msg}, 0)) // \Draft and the keyword are lost
+	testkit.Must(s.Commit.Store(ctx, shared, team, everything, commit.FlagChange{Mode: commit.Remove, Flags: mailstore.FlagSeen | mailstore.FlagDraft}))
+	testkit.Must(s.Commit.Store(ctx, shared, team, everything, commit.FlagChange{Mode: commit.Set, Flags: mailstore.FlagFlagged}))
 	v := alice.Read()
 	var got []string
 	if err := v.Messages(team, everything, func(m *mailstore.Message) error {
@@ -201,8 +190,8 @@ func TestActor(t *testing.T) {
 	// All of it.
 	grant(t, s, alice, "Team", bob, "lrswipkxtea")
 	grant(t, s, alice, "Other", bob, "lrik")
-	must[commit.StoreResult](t)(s.Commit.Store(ctx, shared, team, everything, commit.FlagChange{Mode: commit.Set, Flags: mailstore.FlagSeen, Keywords: []string{"word"}}))
-	done := must[commit.Copied](t)(s.Commit.Copy(ctx, shared, team, everything, other, true))
+	testkit.Must(s.Commit.Store(ctx, shared, team, everything, commit.FlagChange{Mode: commit.Set, Flags: mailstore.FlagSeen, Keywords: []string{"word"}}))
+	done := testkit.Must(s.Commit.Copy(ctx, shared, team, everything, other, true))
 	if len(done.Dest) != 2 || len(done.Expunged) != 1 {
 		t.Errorf("%+v", done)
 	}
@@ -219,17 +208,17 @@ func TestActor(t *testing.T) {
 	if want := []string{"0 []", "0 []"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
-	must[mailstore.ModSeq](t)(s.Commit.SetMetadata(ctx, shared, team, []commit.MetadataChange{{Name: "/shared/comment", Value: []byte("x")}}))
+	testkit.Must(s.Commit.SetMetadata(ctx, shared, team, []commit.MetadataChange{{Name: "/shared/comment", Value: []byte("x")}}))
 	_, err = s.Commit.SetMetadata(ctx, shared, team, []commit.MetadataChange{{Name: "/private/comment", Value: []byte("x")}})
 	refused(err)
 	_, err = s.Commit.SetMetadata(ctx, shared, 0, []commit.MetadataChange{{Name: "/shared/comment", Value: []byte("x")}})
 	refused(err)
-	must[mailstore.ModSeq](t)(s.Commit.SetMetadata(ctx, alice, team, []commit.MetadataChange{{Name: "/private/comment", Value: []byte("own")}}))
+	testkit.Must(s.Commit.SetMetadata(ctx, alice, team, []commit.MetadataChange{{Name: "/private/comment", Value: []byte("own")}}))
 	if got := metadataOf(t, shared, team); len(got) != 1 || got["/shared/comment"] != "x" {
 		t.Error(got)
 	}
 	// New mailboxes inherit, so that who made them may use them.
-	must[mailstore.MailboxID](t)(s.Commit.Create(ctx, shared, "Team/a/b", 0))
+	testkit.Must(s.Commit.Create(ctx, shared, "Team/a/b", 0))
 	if err := s.Commit.Rename(ctx, shared, "Team/a", "Other/moved"); err != nil {
 		t.Error(err)
 	}
@@ -275,13 +264,11 @@ func TestCloseSharing(t *testing.T) {
 	grant(t, s, alice, "Sent", bob, "lr")
 	grant(t, s, alice, "INBOX", carol, "lr")
 	grant(t, s, bob, "INBOX", alice, "lr")
-	if err := s.Commit.CloseAccount(ctx, bob.ID()); err != nil {
-		t.Fatal(err)
-	}
-	if acl := must[[]lookup.ACLEntry](t)(alice.ACL(mailbox(t, alice, "INBOX").ID)); len(acl) != 1 || acl[0].Account != carol.ID() {
+	testkit.NoError(t, s.Commit.CloseAccount(ctx, bob.ID()))
+	if acl := testkit.Must(alice.ACL(mailbox(t, alice, "INBOX").ID)); len(acl) != 1 || acl[0].Account != carol.ID() {
 		t.Error(acl)
 	}
-	if acl := must[[]lookup.ACLEntry](t)(alice.ACL(mailbox(t, alice, "Sent").ID)); len(acl) != 0 {
+	if acl := testkit.Must(alice.ACL(mailbox(t, alice, "Sent").ID)); len(acl) != 0 {
 		t.Error(acl)
 	}
 	if a, b := owners(t, s, alice), owners(t, s, bob); len(a)+len(b) != 0 {
@@ -293,9 +280,7 @@ func TestCloseSharing(t *testing.T) {
 	if err := s.Commit.SetACL(ctx, alice, mailbox(t, alice, "INBOX").ID, bob.ID(), commit.Set, 1); !errors.Is(err, mailstore.ErrNoAccount) {
 		t.Error(err)
 	}
-	if err := s.Commit.CloseAccount(ctx, alice.ID()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(ctx, alice.ID()))
 	if got := owners(t, s, carol); len(got) != 0 {
 		t.Error(got)
 	}
@@ -309,9 +294,7 @@ func TestLeftShares(t *testing.T) {
 	grant(t, s, alice, "Sent", bob, "lr")
 	s.Solo(cluster.Directory).Unavailable(true)
 	for _, name := range []string{"INBOX", "Sent"} {
-		if err := s.Commit.SetACL(ctx, alice, mailbox(t, alice, name).ID, bob.ID(), commit.Set, 0); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Commit.SetACL(ctx, alice, mailbox(t, alice, name).ID, bob.ID(), commit.Set, 0))
 		// And a grant that cannot be found is not made.
 		if err := s.Commit.SetACL(ctx, alice, mailbox(t, alice, name).ID, bob.ID(), commit.Set, 1); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Error(err)
@@ -332,7 +315,7 @@ func TestLeftShares(t *testing.T) {
 func TestOthersKeywords(t *testing.T) {
 	s := storetest.New(t)
 	alice, bob := s.Account("alice@example.org", "x"), s.Account("bob@example.org", "x")
-	team := must[mailstore.MailboxID](t)(s.Commit.Create(ctx, alice, "Team", 0))
+	team := testkit.Must(s.Commit.Create(ctx, alice, "Team", 0))
 	grant(t, s, alice, "Team", bob, "lrwi")
 	appendTo(t, s, alice, team, "one", 0)
 	shared := alice.As(bob.ID())
@@ -361,5 +344,5 @@ func TestOthersKeywords(t *testing.T) {
 		t.Errorf("those that are there: %v", err)
 	}
 	msg := commit.AppendMessage{Message: *message("two", 100), Placement: commit.Placement{Keywords: []string{"another"}}}
-	must[commit.Appended](t)(s.Commit.Append(ctx, shared, team, []commit.AppendMessage{msg}, 0)) // without it
+	testkit.Must(s.Commit.Append(ctx, shared, team, []commit.AppendMessage{msg}, 0)) // without it
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -76,7 +77,7 @@ func TestAppendPaysForAllMessages(t *testing.T) {
 	a := s.Account("anna@example.org", "pw")
 	var pacer countingPacer
 	msgs := slices.Repeat([]commit.AppendMessage{{Message: *message("x", 10)}}, 10)
-	must[commit.Appended](t)(s.Commit.Append(commit.WithPacer(ctx, &pacer), a, mailbox(t, a, "INBOX").ID, msgs, 0))
+	testkit.Must(s.Commit.Append(commit.WithPacer(ctx, &pacer), a, mailbox(t, a, "INBOX").ID, msgs, 0))
 	if pacer.paid != 10 || pacer.open != 0 {
 		t.Errorf("%+v", pacer)
 	}
@@ -96,11 +97,11 @@ func TestBatchIsolatesRefusal(t *testing.T) {
 	first := batch.Create(a, "one", 0)
 	refused := batch.Append(a, commit.Destination{Name: "one"}, []commit.AppendMessage{{Message: *message("x", 10)}})
 	last := batch.Create(a, "two", 0)
-	one := must[mailstore.MailboxID](t)(first(ctx))
+	one := testkit.Must(first(ctx))
 	if _, err := refused(ctx); !errors.Is(err, cluster.ErrTooLarge) {
 		t.Error(err)
 	}
-	if two := must[mailstore.MailboxID](t)(last(ctx)); two != one+1 {
+	if two := testkit.Must(last(ctx)); two != one+1 {
 		t.Errorf("mailboxes %d and %d", one, two)
 	}
 }

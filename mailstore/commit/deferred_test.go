@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"altmail.se/altmail/cluster/testkit"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -25,9 +26,7 @@ func TestKindsOfDirectoryCommands(t *testing.T) {
 		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: "a/b"}}}: "put_cluster_record:a/b",
 	} {
 		encoded, err := proto.Marshal(c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		kinds, err := commit.ListKinds(encoded)
 		if err != nil || strings.Join(kinds, " ") != want {
 			t.Errorf("%v has the kinds %q, want %q; error %v", c, kinds, want, err)
@@ -72,9 +71,7 @@ func TestDeferredHandoffsHoldUpNoOthers(t *testing.T) {
 		s.Solo(waiter.Group()).Before(mapDeadlineError)
 		for range n {
 			err := errors.Join(s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(waiter)})...)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 		}
 		s.Solo(waiter.Group()).Before(nil)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -56,9 +57,8 @@ func TestDeliver(t *testing.T) {
 	if evs := sub.Take(); len(evs) != 2 {
 		t.Errorf("events %v", evs)
 	}
-	q := must[any](t)
 	quota, err := a.Quota()
-	q(nil, err)
+	testkit.NoError(t, err)
 	if quota.UsedMessages != 2 || quota.UsedBytes != uint64(2*len(m.Raw)+len(r.Prefix)) {
 		t.Errorf("quota %+v", quota)
 	}
@@ -68,9 +68,7 @@ func TestDeliverBadRecipients(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	gone := s.Account("gone@example.org", "pw")
-	if err := s.Commit.CloseAccount(ctx, gone.ID()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(ctx, gone.ID()))
 	bad := to(a)
 	bad.Keywords = []string{"not an atom"}
 	errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{
@@ -136,9 +134,7 @@ func TestDeliverTwiceWithOneOp(t *testing.T) {
 	op := commit.NewOp()
 	for range 3 {
 		for _, err := range s.Commit.Deliver(ctx, op, message("m", 10), []commit.Recipient{to(a), to(b)}) {
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 		}
 	}
 	wantList(t, a, "INBOX", "1 m")

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
@@ -27,18 +27,14 @@ func TestAppend(t *testing.T) {
 		{Message: commit.Message{}}, // an empty message is one
 	}
 	res, err := s.Commit.Append(ctx, a, drafts.ID, msgs, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !slices.Equal(res.UIDs, []mailstore.UID{1, 2, 3}) || res.UIDValidity != drafts.UIDValidity || res.ModSeq <= drafts.HighestModSeq {
 		t.Errorf("%+v", res)
 	}
 	wantList(t, a, "Drafts", "1 one 10000 []", "2 two", "3 ")
 	// RFC 8508: the draft is replaced in the same step.
 	res, err = s.Commit.Append(ctx, a, drafts.ID, []commit.AppendMessage{{Message: *message("new", 10)}}, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	wantList(t, a, "Drafts", "2 two", "3 ", "4 new")
 	if v := a.Read(); true {
 		ch, err := v.Changes(drafts.ID, res.ModSeq-1)
@@ -65,9 +61,7 @@ func TestAppend(t *testing.T) {
 	if _, err := s.Commit.Append(ctx, a, drafts.ID, large[:1], 0); !errors.Is(err, mailstore.ErrTooBig) {
 		t.Errorf("with too large a summary: %v", err)
 	}
-	if err := s.Commit.SetQuota(ctx, a.ID(), 1000, 0); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetQuota(ctx, a.ID(), 1000, 0))
 	before := mailbox(t, a, "Drafts")
 	if _, err := s.Commit.Append(ctx, a, drafts.ID, msgs, 0); !errors.Is(err, mailstore.ErrOverQuota) {
 		t.Errorf("over quota: %v", err)
@@ -88,9 +82,7 @@ func TestStore(t *testing.T) {
 	store := func(ch commit.FlagChange, ranges ...mailstore.Range) commit.StoreResult {
 		t.Helper()
 		res, err := s.Commit.Store(ctx, a, inbox, ranges, ch)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return res
 	}
 	r := store(commit.FlagChange{Mode: commit.Add, Flags: mailstore.FlagSeen, Keywords: []string{"Work"}}, mailstore.Range{First: 2, Last: 99}, mailstore.Range{First: 1, Last: 1})
@@ -208,17 +200,11 @@ func TestExpunge(t *testing.T) {
 		appendTo(t, s, a, inbox, fmt.Sprint("m", i+1), mailstore.FlagDeleted*mailstore.Flags(i%2))
 	}
 	v := a.Read()
-	if err := v.Messages(inbox, everything, func(m *mailstore.Message) error { ids = append(ids, m.Content); return nil }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, v.Messages(inbox, everything, func(m *mailstore.Message) error { ids = append(ids, m.Content); return nil }))
 	c, err := v.Content(ids[1])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	streaming, err := v.OpenBody(ctx, c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	v.Close()
 	// Only what the session has seen goes.
 	gone, _, err := s.Commit.Expunge(ctx, a, inbox, []mailstore.Range{{First: 1, Last: 3}})
@@ -261,9 +247,7 @@ func TestCopyAndMove(t *testing.T) {
 		appendTo(t, s, a, inbox.ID, fmt.Sprint("m", i+1), mailstore.FlagSeen, "k")
 	}
 	c, err := s.Commit.Copy(ctx, a, inbox.ID, []mailstore.Range{{First: 3, Last: 9}, {First: 1, Last: 1}}, trash.ID, false)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !slices.Equal(c.Source, []mailstore.UID{1, 3, 4}) || !slices.Equal(c.Dest, []mailstore.UID{1, 2, 3}) || c.UIDValidity != trash.UIDValidity || c.Expunged != nil {
 		t.Errorf("%+v", c)
 	}
@@ -284,9 +268,7 @@ func TestCopyAndMove(t *testing.T) {
 			t.Errorf("to no mailbox: %v", err)
 		}
 	}
-	if err := s.Commit.SetQuota(ctx, a.ID(), 0, 7); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetQuota(ctx, a.ID(), 0, 7))
 	if _, err := s.Commit.Copy(ctx, a, trash.ID, everything, inbox.ID, false); !errors.Is(err, mailstore.ErrOverQuota) {
 		t.Errorf("over quota: %v", err)
 	}
@@ -313,9 +295,7 @@ func TestCopyMany(t *testing.T) {
 		t.Errorf("copied %d of 12,001: %v", len(c.Dest), err)
 	}
 	// The quota admits one piece, which has to be removed again.
-	if err := s.Commit.SetQuota(ctx, a.ID(), 0, 12_001+22_001+1500); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetQuota(ctx, a.ID(), 0, 12_001+22_001+1500))
 	_, err := s.Commit.Copy(ctx, a, inbox.ID, everything, archive.ID, false)
 	if m := mailbox(t, a, "Archive"); !errors.Is(err, mailstore.ErrOverQuota) || m.Exists != 22_001 || m.UIDNext != 23_002 {
 		t.Errorf("over quota: %v; %+v", err, m)
@@ -335,9 +315,9 @@ func TestTouchRecent(t *testing.T) {
 	for i := range 5000 {
 		s.Commit.TouchRecent(a, mailstore.MailboxID(i), 1)
 	}
-	waittest.Until(t, time.Minute, "the lost marks", func() bool { return s.Commit.Stats().LostTouches > 0 })
+	testkit.WaitUntil(t, time.Minute, "the lost marks", func() bool { return s.Commit.Stats().LostTouches > 0 })
 	s.Solo(a.Group()).Before(nil)
-	waittest.Until(t, time.Minute, "the mark", func() bool {
+	testkit.WaitUntil(t, time.Minute, "the mark", func() bool {
 		s.Commit.TouchRecent(a, m.ID, 2)
 		return mailbox(t, a, "INBOX").RecentFrom == 2
 	})

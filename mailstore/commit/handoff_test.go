@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
@@ -237,9 +238,7 @@ func TestHandoffToAClosedAccount(t *testing.T) {
 		t.Fatal(errs)
 	}
 	s.Solo(b.Group()).Before(nil)
-	if err := s.Commit.CloseAccount(ctx, b.ID()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(ctx, b.ID()))
 	d := s.Commit.NewDriver()
 	for d.Step(ctx) {
 	}
@@ -286,9 +285,7 @@ func TestHandoffWithoutBody(t *testing.T) {
 		if err == nil {
 			_, err = s.Solo(a.Group()).Propose(ctx, cluster.Proposal{Op: commit.NewOp(), Command: c})
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	s.Solo(b.Group()).Before(mapDeadlineError)
 	if errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(b)}); errs[1] != nil {
@@ -299,9 +296,7 @@ func TestHandoffWithoutBody(t *testing.T) {
 	if err == nil {
 		_, err = s.Solo(a.Group()).Propose(ctx, cluster.Proposal{Op: commit.NewOp(), Command: lost})
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s.Commit.NewDriver().Step(ctx)
 	wantList(t, b, "INBOX", "1 m")
 	if st := s.Commit.Stats(); st.HandoffsLost != 1 || st.HandoffsClosed != 2 {
@@ -320,9 +315,7 @@ func keep(t *testing.T, s *storetest.Stack, in, to cluster.GroupID, body cluster
 		if err == nil {
 			_, err = s.Solo(in).Propose(ctx, cluster.Proposal{Op: commit.NewOp(), Command: c})
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 }
 
@@ -333,9 +326,7 @@ func TestHandoffPastASilentGroup(t *testing.T) {
 	silent := s.Mail()[slices.IndexFunc(s.Mail(), func(g cluster.GroupID) bool { return g != a.Group() && g != b.Group() })]
 	data := []byte("nine bytes")
 	id := cluster.BodyID(sha256.Sum256(data))
-	if err := s.Bodies.Put(ctx, a.Group(), id, data); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Bodies.Put(ctx, a.Group(), id, data))
 	keep(t, s, a.Group(), silent, id, len(data), 250)
 	s.Solo(silent).Before(mapDeadlineError)
 	s.Solo(b.Group()).Before(mapDeadlineError)
@@ -396,12 +387,8 @@ func TestHandoffDriverInterrupted(t *testing.T) {
 			m, _ := s.MailState(g)
 			r := m.Read()
 			ids := 0
-			if err := r.Handoffs(func(*state.HandoffRow) error { ids++; return nil }); err != nil {
-				t.Fatal(err)
-			}
-			if err := r.Close(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, r.Handoffs(func(*state.HandoffRow) error { ids++; return nil }))
+			testkit.NoError(t, r.Close())
 			left += ids
 		}
 		if left != 0 {

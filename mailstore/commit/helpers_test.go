@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -25,25 +26,13 @@ func message(subject string, size int) *commit.Message {
 	}
 }
 
-func must[T any](t testing.TB) func(v T, err error) T {
-	return func(v T, err error) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
 func to(a *lookup.Account) commit.Recipient {
 	return commit.Recipient{Account: a.ID(), Group: a.Group()}
 }
 
 func deliver(t testing.TB, s *storetest.Stack, a *lookup.Account, subject string) {
 	t.Helper()
-	if err := s.Commit.Deliver(ctx, commit.NewOp(), message(subject, 100), []commit.Recipient{to(a)})[0]; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Deliver(ctx, commit.NewOp(), message(subject, 100), []commit.Recipient{to(a)})[0])
 }
 
 func appendTo(t testing.TB, s *storetest.Stack, a *lookup.Account, box mailstore.MailboxID, subject string, flags mailstore.Flags, words ...string) mailstore.UID {
@@ -51,9 +40,7 @@ func appendTo(t testing.TB, s *storetest.Stack, a *lookup.Account, box mailstore
 	res, err := s.Commit.Append(ctx, a, box, []commit.AppendMessage{{
 		Message: *message(subject, 100), Placement: commit.Placement{Flags: flags, Keywords: words},
 	}}, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return res.UIDs[0]
 }
 
@@ -92,9 +79,7 @@ func listing(t testing.TB, a *lookup.Account, name string) []string {
 		out = append(out, line)
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return out
 }
 
@@ -111,18 +96,12 @@ func octets(t testing.TB, a *lookup.Account, id mailstore.ContentID) string {
 	v := a.Read()
 	defer v.Close()
 	c, err := v.Content(id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b, err := v.OpenBody(ctx, c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer b.Close()
 	var sb strings.Builder
-	if err := b.WriteRange(&sb, 0, b.Size()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, b.WriteRange(&sb, 0, b.Size()))
 	if int64(sb.Len()) != b.Size() || uint32(sb.Len()) != c.Size {
 		t.Fatalf("%d octets read, size %d, RFC822.SIZE %d", sb.Len(), b.Size(), c.Size)
 	}
@@ -135,9 +114,7 @@ func first(t testing.TB, a *lookup.Account, name string) mailstore.Message {
 	v := a.Read()
 	defer v.Close()
 	m, err := v.MailboxByName(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var out mailstore.Message
 	stop := errors.New("stop")
 	err = v.Messages(m.ID, everything, func(msg *mailstore.Message) error { out = *msg; return stop })

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -28,9 +29,7 @@ func TestImport(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("alice@example.org", "x")
 	inbox, sent := mailbox(t, a, "INBOX").ID, mailbox(t, a, "Sent").ID
-	if err := s.Commit.BeginImport(ctx, a, "somewhere", false); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.BeginImport(ctx, a, "somewhere", false))
 	if v, err := s.Commit.Adopt(ctx, a, inbox, commit.Adoption{UIDValidity: 1234, ModSeq: 1 << 20}); err != nil || v != 1234 {
 		t.Fatal(v, err)
 	}

@@ -3,7 +3,7 @@ package commit_test
 import (
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -11,7 +11,7 @@ import (
 
 // An account that was opened before a lock has the keys of a directory that has missed the lock.
 func TestLacksKeys(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	const inbox = 1
 	annotation := []commit.MetadataChange{{Name: "/private/comment", Value: []byte("a note")}}
 	for what, change := range map[string]func(*locked, *lookup.Account) error{
@@ -35,31 +35,25 @@ func TestLacksKeys(t *testing.T) {
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			must := func(err error) {
-				t.Helper()
-				if err != nil {
-					t.Fatal(err)
-				}
-			}
 			lacksKeys := func(a *lookup.Account) bool {
 				v := a.Read()
 				defer v.Close()
 				lacks, err := v.LacksKeys()
-				must(err)
+				testkit.NoError(t, err)
 				return lacks
 			}
 			l := newLocked(t, 0)
 			stale := l.s.Open(l.id)
-			must(l.s.Commit.PutScript(t.Context(), stale, "old", []byte("keep;")))
+			testkit.NoError(t, l.s.Commit.PutScript(t.Context(), stale, "old", []byte("keep;")))
 			_, _, err := l.s.Commit.LockAccount(t.Context(), l.id, []byte("first secret"))
-			must(err)
+			testkit.NoError(t, err)
 			_, err = l.s.Commit.UnlockAccount(t.Context(), l.id, []byte("first secret"))
-			must(err)
+			testkit.NoError(t, err)
 			if lacksKeys(stale) {
 				t.Fatal("keys are missing before anything was sealed with them")
 			}
 			current := l.s.Open(l.id)
-			must(change(l, current))
+			testkit.NoError(t, change(l, current))
 			if !lacksKeys(stale) {
 				t.Error("the missing key was not noticed")
 			}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -29,7 +29,7 @@ func (b slowBodies) Put(ctx context.Context, g cluster.GroupID, id cluster.BodyI
 // TestLargeMessage: a large message gets enough time to be stored; otherwise every
 // retry would fail too. A missing majority is reported as quickly as for a small one.
 func TestLargeMessage(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Hour})
 	a := s.Account("anna@example.org", "pw")
 	writer := commit.New(commit.Config{

@@ -11,8 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -44,9 +43,7 @@ func (l *locked) deliver(n int) {
 		raw := []byte("Subject: sea chest\r\n\r\nunder the mat\r\n")
 		m := &commit.Message{Raw: raw, HeaderLen: 22, Summary: []byte("summary: sea chest"), Subject: "sea chest"}
 		for _, err := range l.s.Commit.Deliver(l.t.Context(), commit.NewOp(), m, []commit.Recipient{{Account: l.id}}) {
-			if err != nil {
-				l.t.Fatal(err)
-			}
+			testkit.NoError(l.t, err)
 		}
 	}
 }
@@ -55,16 +52,12 @@ func (l *locked) deliver(n int) {
 func (l *locked) key(password string) *keyring.LockKey {
 	l.t.Helper()
 	login, err := l.s.Lookup.Login(l.t.Context(), "anna@example.org")
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	testkit.NoError(l.t, err)
 	if !login.Check([]byte(password)) {
 		l.t.Fatalf("%q does not log in", password)
 	}
 	k, err := login.LockKey([]byte(password))
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	testkit.NoError(l.t, err)
 	return k
 }
 
@@ -75,7 +68,7 @@ func (l *locked) reads(a *lookup.Account, want error) (fresh int) {
 	v := a.Read()
 	defer v.Close()
 	seen := 0
-	if err := v.Messages(1, []mailstore.Range{{First: 1, Last: 1 << 30}}, func(m *mailstore.Message) error {
+	testkit.NoError(l.t, v.Messages(1, []mailstore.Range{{First: 1, Last: 1 << 30}}, func(m *mailstore.Message) error {
 		seen++
 		c, err := v.Content(m.Content)
 		if !errors.Is(err, want) {
@@ -93,9 +86,7 @@ func (l *locked) reads(a *lookup.Account, want error) (fresh int) {
 			l.t.Fatalf("UID %d: %q %q %v", m.UID, c.Summary, raw, err)
 		}
 		return nil
-	}); err != nil {
-		l.t.Fatal(err)
-	}
+	}))
 	if seen != l.n {
 		l.t.Fatalf("%d messages, want %d", seen, l.n)
 	}
@@ -103,9 +94,7 @@ func (l *locked) reads(a *lookup.Account, want error) (fresh int) {
 		return 0
 	}
 	stale, err := v.Stale(mailstore.ContentID{}, 1<<20, 1<<30)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	testkit.NoError(l.t, err)
 	return seen - len(stale)
 }
 
@@ -119,9 +108,7 @@ func (l *locked) before(fn func(cluster.Proposal) error) {
 func (l *locked) with(k *keyring.LockKey) *lookup.Account {
 	l.t.Helper()
 	a, err := l.s.Open(l.id).With(k)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	testkit.NoError(l.t, err)
 	return a
 }
 
@@ -150,7 +137,7 @@ func TestLockAccount(t *testing.T) {
 		t.Errorf("%d messages are fresh", fresh)
 	}
 	l.s.Commit.Tidy(user)
-	waittest.Until(t, 30*time.Second, "what came meanwhile is sealed anew after a login", func() bool { return l.reads(user, nil) == 452 })
+	testkit.WaitUntil(t, 30*time.Second, "what came meanwhile is sealed anew after a login", func() bool { return l.reads(user, nil) == 452 })
 	l.reads(l.s.Open(l.id), mailstore.ErrLocked)
 
 	// The lock outlives passwords, and new keys.
@@ -162,9 +149,7 @@ func TestLockAccount(t *testing.T) {
 			t.Errorf("a password for %q: %v", secret, err)
 		}
 	}
-	if err := l.s.Commit.ChangePassword(ctx, l.id, []byte(code), []byte("second secret")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.s.Commit.ChangePassword(ctx, l.id, []byte(code), []byte("second secret")))
 	l.reads(l.with(l.key("second secret")), nil)
 	if _, _, err := l.s.Commit.LockAccount(ctx, l.id, []byte(code)); !errors.Is(err, mailstore.ErrNotPermitted) {
 		t.Errorf("the code is a password: %v", err)
@@ -210,7 +195,7 @@ func TestLockNotHeardOf(t *testing.T) {
 // Mail that was sealed to a lock before the lock was taken away, and is committed
 // after, can be read. The next lock has another key.
 func TestUnlockWhileDelivering(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	l := newLocked(t, 3)
 	secret := []byte("first secret")
 	if _, _, err := l.s.Commit.LockAccount(t.Context(), l.id, secret); err != nil {
@@ -245,7 +230,7 @@ func TestUnlockWhileDelivering(t *testing.T) {
 // Wherever locking and unlocking stop, the user reads everything, and the same
 // command again ends them.
 func TestLockInterrupted(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -357,7 +342,7 @@ func TestUnlockWhileLocking(t *testing.T) {
 
 // An acknowledged lock holds, even if the previous one was being removed concurrently.
 func TestLockWhileUnlocking(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	l := newLocked(t, 3)
 	secret := []byte("first secret")
 	if _, _, err := l.s.Commit.LockAccount(t.Context(), l.id, secret); err != nil {
@@ -404,9 +389,7 @@ func TestLockUnderDestroyedRoot(t *testing.T) {
 	ring := l.s.Ring
 	use := func(e keyring.Epoch) {
 		t.Helper()
-		if err := ring.UseRoot(e); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, ring.UseRoot(e))
 	}
 	if _, err := ring.NewRoot(); err != nil {
 		t.Fatal(err)
@@ -417,9 +400,7 @@ func TestLockUnderDestroyedRoot(t *testing.T) {
 	use(2)
 	a := l.s.Open(l.id)
 	wrapped, err := ring.WrapAccount(a.Keys().Account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	use(1)
 	l.propose(&commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: &commandpb.Reseal{Items: []*commandpb.Reseal_Item{{
 		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(l.id)), Old: a.WrappedKeys(), Sealed: wrapped,
@@ -429,9 +410,7 @@ func TestLockUnderDestroyedRoot(t *testing.T) {
 		t.Errorf("locked under a root key that is destroyed: %v", err)
 	}
 	use(2)
-	if err := ring.DropRoot(1); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, ring.DropRoot(1))
 	l.reads(l.s.Open(l.id), nil)
 }
 
@@ -444,9 +423,7 @@ func TestLockTooOften(t *testing.T) {
 		keys = next
 	}
 	wrapped, err := l.s.Ring.WrapAccount(keys)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	l.propose(&commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: &commandpb.Reseal{Items: []*commandpb.Reseal_Item{{
 		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(l.id)), Old: a.WrappedKeys(), Sealed: wrapped,
 	}}}}})

@@ -14,7 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -24,9 +24,7 @@ import (
 func names(t testing.TB, a *lookup.Account) []string {
 	t.Helper()
 	boxes, _, err := a.Mailboxes()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var out []string
 	for _, m := range boxes {
 		out = append(out, m.Name)
@@ -38,9 +36,7 @@ func TestFirstMailboxes(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	boxes, _, err := a.Mailboxes()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var got []string
 	for _, m := range boxes {
 		got = append(got, fmt.Sprintf("%s %07b %v", m.Name, m.SpecialUse, m.Subscribed))
@@ -62,9 +58,7 @@ func TestCreateDeleteSubscribe(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	id, err := s.Commit.Create(ctx, a, "Work/Projects/Alt", mailstore.UseArchive)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	m := mailbox(t, a, "Work/Projects/Alt")
 	if m.ID != id || m.SpecialUse != mailstore.UseArchive || m.Subscribed {
 		t.Errorf("%+v", m)
@@ -88,9 +82,7 @@ func TestCreateDeleteSubscribe(t *testing.T) {
 		}
 	}
 	mailbox(t, a, "Work/Projects") // inferiors stay
-	if err := s.Commit.Delete(ctx, a, "Work/Projects/Alt"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Delete(ctx, a, "Work/Projects/Alt"))
 	again, err := s.Commit.Create(ctx, a, "Work/Projects/Alt", 0)
 	if err != nil || again <= id {
 		t.Errorf("made again: %d after %d, %v", again, id, err)
@@ -119,9 +111,7 @@ func TestCreateDeleteSubscribe(t *testing.T) {
 func TestDeletedMailboxIsPurged(t *testing.T) {
 	s := storetest.New(t)
 	a := fill(t, s, "Trash", 100)
-	if err := s.Commit.Delete(ctx, a, "Trash"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Delete(ctx, a, "Trash"))
 	d := s.Commit.NewDriver()
 	for d.Step(ctx) {
 	}
@@ -166,9 +156,7 @@ func TestRename(t *testing.T) {
 	if slices.Contains(names(t, a), "y") {
 		t.Error("a rename that failed left a superior")
 	}
-	if err := s.Commit.Rename(ctx, a, "a", "new/place"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Rename(ctx, a, "a", "new/place"))
 	want := []string{"INBOX", "Archive", "Drafts", "Junk", "Sent", "Trash", "ab", "new", "new/place", "new/place/b", "new/place/b/c", "x", "x/b"}
 	if got := names(t, a); !slices.Equal(got, want) {
 		t.Errorf("got %q", got)
@@ -178,15 +166,11 @@ func TestRename(t *testing.T) {
 		t.Errorf("%+v became %+v", before, after)
 	}
 	// A name that another's inferior has taken stops the whole.
-	if err := s.Commit.Rename(ctx, a, "new/place", "x2"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Rename(ctx, a, "new/place", "x2"))
 	if _, err := s.Commit.Create(ctx, a, "x3/b", 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Commit.Delete(ctx, a, "x3"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Delete(ctx, a, "x3"))
 	if err := s.Commit.Rename(ctx, a, "x2", "x3"); !errors.Is(err, mailstore.ErrMailboxExists) {
 		t.Errorf("onto a taken inferior: %v", err)
 	}
@@ -203,9 +187,7 @@ func TestRenameInbox(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := mailbox(t, a, "INBOX")
-	if err := s.Commit.Rename(ctx, a, "Inbox", "Old/Mail"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Rename(ctx, a, "Inbox", "Old/Mail"))
 	wantList(t, a, "Old/Mail", "1 one", "2 two")
 	wantList(t, a, "INBOX")
 	now := mailbox(t, a, "INBOX")
@@ -227,7 +209,7 @@ func TestRenameInbox(t *testing.T) {
 // Each step of renaming INBOX has the time limit to itself: together, those of a
 // large one take longer.
 func TestRenameInboxSlowly(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	s := storetest.NewWith(t, storetest.Options{Timeout: 4 * time.Second})
 	a := s.Account("anna@example.org", "pw")
 	deliver(t, s, a, "one")
@@ -243,7 +225,7 @@ func TestRenameInboxSlowly(t *testing.T) {
 
 // Each missing superior has the time limit to itself, as distant nodes need.
 func TestCreateSuperiorsSlowly(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	t.Parallel()
 	s := storetest.NewWith(t, storetest.Options{Timeout: 2 * time.Second})
 	a := s.Account("anna@example.org", "pw")
@@ -252,9 +234,7 @@ func TestCreateSuperiorsSlowly(t *testing.T) {
 	if _, err := s.Commit.Create(ctx, a, "a/b/c/d/e/f/g", 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Commit.Rename(ctx, a, "a", "t/u/v/w/x/y/z"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Rename(ctx, a, "a", "t/u/v/w/x/y/z"))
 }
 
 // fileInto is a filter that stores the message in one mailbox.
@@ -299,9 +279,7 @@ func TestRenameConflict(t *testing.T) {
 		}
 		return nil
 	})
-	if err := s.Commit.Rename(ctx, a, "a", "z"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Rename(ctx, a, "a", "z"))
 	for _, name := range []string{"z", "z/b", "z/late"} {
 		mailbox(t, a, name)
 	}
@@ -343,9 +321,7 @@ func TestRenameInboxToTaken(t *testing.T) {
 	if _, err := s.Commit.Create(ctx, a, "a/a", 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Commit.Delete(ctx, a, "a"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Delete(ctx, a, "a"))
 	before := names(t, a)
 	if err := s.Commit.Rename(ctx, a, "INBOX", "a/a"); !errors.Is(err, mailstore.ErrMailboxExists) {
 		t.Errorf("renamed to a name that is taken: %v", err)

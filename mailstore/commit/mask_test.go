@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -25,14 +26,10 @@ func TestMask(t *testing.T) {
 		}
 	}
 	mask(a)
-	if err := s.Commit.SetMask(ctx, a.ID(), []string{"move", "QRESYNC", "Move", "THREAD=REFS"}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetMask(ctx, a.ID(), []string{"move", "QRESYNC", "Move", "THREAD=REFS"}))
 	mask(a, "MOVE", "QRESYNC", "THREAD=REFS")
 	mask(b)
-	if err := s.Commit.SetMask(ctx, a.ID(), nil); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetMask(ctx, a.ID(), nil))
 	mask(a)
 	var many []string
 	for i := range lookup.MaxMasked + 1 {
@@ -45,16 +42,12 @@ func TestMask(t *testing.T) {
 			t.Errorf("%v, want %v", err, want)
 		}
 	}
-	if err := s.Commit.SetMask(ctx, a.ID(), []string{"+uidonly", "MOVE", "+MESSAGELIMIT=1000"}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetMask(ctx, a.ID(), []string{"+uidonly", "MOVE", "+MESSAGELIMIT=1000"}))
 	mask(a, "+UIDONLY", "MOVE", "+MESSAGELIMIT=1000")
 	if hidden, on := lookup.SplitMask([]string{"+UIDONLY", "MOVE"}); !slices.Equal(hidden, []string{"MOVE"}) || !slices.Equal(on, []string{"UIDONLY"}) {
 		t.Errorf("%q %q", hidden, on)
 	}
-	if err := s.Commit.SetMask(ctx, a.ID(), nil); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetMask(ctx, a.ID(), nil))
 	for _, bad := range []string{"+", "+MOVE", "++UIDONLY", "+MESSAGELIMIT", "+MESSAGELIMIT=", "+MESSAGELIMIT=0", "+MESSAGELIMIT=07", "+MESSAGELIMIT=x", "+MESSAGELIMIT=4294967296", "", "å", "a\r\nb", "(x)", strings.Repeat("x", lookup.MaxCapability+1)} {
 		if _, err := lookup.CleanMask([]string{bad}); !errors.Is(err, mailstore.ErrBadName) {
 			t.Errorf("%q: %v", bad, err)

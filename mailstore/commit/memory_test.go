@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestMemory: operations wait for memory and release it, and one above the limit runs
@@ -14,9 +16,7 @@ func TestMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMemory(100)
 		first, err := m.reserveBytes(t.Context(), 60)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := m.reserveBytes(short, 41); !errors.Is(err, context.DeadlineExceeded) {

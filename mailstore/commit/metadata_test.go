@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -16,9 +17,7 @@ import (
 func metadataOf(t *testing.T, a *lookup.Account, box mailstore.MailboxID) map[string]string {
 	t.Helper()
 	all, err := a.Metadata(box)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	out := map[string]string{}
 	for _, m := range all {
 		out[m.Name] = string(m.Value)
@@ -31,9 +30,7 @@ func TestSetMetadata(t *testing.T) {
 	ctx := t.Context()
 	a := s.Account("a@example.org", "password")
 	inbox, err := a.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	set := func(box mailstore.MailboxID, want error, changes ...commit.MetadataChange) {
 		t.Helper()
 		if _, err := s.Commit.SetMetadata(ctx, a, box, changes); !errors.Is(err, want) {
@@ -64,13 +61,9 @@ func TestSetMetadata(t *testing.T) {
 		more = append(more, commit.MetadataChange{Name: fmt.Sprint("/private/n", i), Value: []byte("v")})
 	}
 	set(inbox.ID, nil, more...)
-	if err := s.Commit.Rename(ctx, a, "INBOX", "old"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Rename(ctx, a, "INBOX", "old"))
 	old, err := a.Mailbox("old")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	x, y := metadataOf(t, a, inbox.ID), metadataOf(t, a, old.ID)
 	if len(x) != 28 || len(x) != len(y) {
 		t.Error(len(x), len(y))

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
@@ -53,9 +54,7 @@ func TestPiecesOvertake(t *testing.T) {
 	holdPiece(t, s.Solo(a.Group()), 11, 41, nil)
 
 	done, err := s.Commit.Copy(commit.WithPacer(ctx, fixedPacer(10)), a, inbox, everything, trash, false)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	want := mailstore.UIDSet{{First: 1, Last: 150}}.UIDs()
 	if !slices.Equal(done.Source, want) || !slices.Equal(done.Dest, want) {
 		t.Errorf("copied %v to %v", done.Source, done.Dest)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -156,9 +157,9 @@ func TestSendFromLockedAccount(t *testing.T) {
 	_, _, err := q.s.Commit.LockAccount(ctx, q.a.ID(), []byte("secret"))
 	q.is(err, nil)
 	q.send("bo@example.net")
-	b := must[*lookup.Body](t)(q.only(lookup.QueueFilter{}).Open(ctx))
+	b := testkit.Must(q.only(lookup.QueueFilter{}).Open(ctx))
 	defer b.Close()
-	if got := must[[]byte](t)(io.ReadAll(io.NewSectionReader(b, 0, b.Size()))); string(got) != string(message("out", 100).Raw) {
+	if got := testkit.Must(io.ReadAll(io.NewSectionReader(b, 0, b.Size()))); string(got) != string(message("out", 100).Raw) {
 		t.Errorf("the message is %q", got)
 	}
 }
@@ -360,9 +361,7 @@ func TestReturnPath(t *testing.T) {
 	now := time.Now()
 	path, err := q.a.ReturnPath(t.Context(), q.a.Address(), now)
 	local, domain, _ := lookup.SplitAddress(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if a, err := q.s.Lookup.Returned(t.Context(), strings.ToUpper(local), strings.ToUpper(domain), now.AddDate(0, 0, 13)); err != nil || a.ID() != q.a.ID() || len(local) > 64 {
 		t.Errorf("%s: %v", local, err)
 	}

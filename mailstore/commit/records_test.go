@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/commit"
@@ -21,9 +22,7 @@ func TestErasureRemovesRecords(t *testing.T) {
 	countRecords := func() int {
 		r := s.Directory().Read()
 		rows, err := r.Records(id, "")
-		if err := errors.Join(err, r.Close()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(err, r.Close()))
 		return len(rows)
 	}
 	err := errors.Join(
@@ -75,9 +74,7 @@ func TestLargestAliases(t *testing.T) {
 			}
 			return nil
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	stored, err := a.ReadAliasPages()
 	if err != nil || len(lookup.JoinAliasPages(stored)) != directory.MaxAddresses {
@@ -85,9 +82,7 @@ func TestLargestAliases(t *testing.T) {
 	}
 	r := s.Directory().Read()
 	rows, err := r.Records(id, "")
-	if err := errors.Join(err, r.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, r.Close()))
 	for _, row := range rows {
 		if len(row.Value) > 400<<10 {
 			t.Errorf("%s has %d bytes, which is close to the limit of a log entry", row.Name, len(row.Value))

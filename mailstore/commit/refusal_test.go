@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -131,13 +132,13 @@ func TestForwardingEndsAfterRefusals(t *testing.T) {
 	q.is(q.forward(gone), mailstore.ErrNotPermitted)
 	q.inbox(23)
 	q.is(q.forward(gone, good), nil)
-	stopped := must[[]string](t)(q.a.StoppedTargets([]string{good, "Gone@Example.net"}))
+	stopped := testkit.Must(q.a.StoppedTargets([]string{good, "Gone@Example.net"}))
 	if e := q.only(lookup.QueueFilter{}); !slices.Equal(e.Status, []mailstore.SendStatus{mailstore.Failed, mailstore.Pending}) || !slices.Equal(stopped, []string{"Gone@Example.net"}) {
 		t.Errorf("%v; stopped: %q", e.Status, stopped)
 	}
 	q.is(q.s.Commit.SetForward(ctx, "Anna@example.org", []string{gone}), nil)
 	q.is(q.forward(gone), nil)
-	if got := must[[]string](t)(q.a.Forwards("anna@example.org")); !slices.Equal(got, []string{gone}) {
+	if got := testkit.Must(q.a.Forwards("anna@example.org")); !slices.Equal(got, []string{gone}) {
 		t.Errorf("forwards to %q", got)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/state"
@@ -21,9 +22,7 @@ func TestReserveStopsOnlyLargeAccounts(t *testing.T) {
 		t.Errorf("small account: %v", err)
 	}
 	box, err := large.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := s.Commit.Append(t.Context(), large, box.ID, make([]commit.AppendMessage, 1), 0); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("large account: %v", err)
 	}
@@ -45,9 +44,7 @@ func TestReserveCoversQueueImportAndCopy(t *testing.T) {
 	deliver(t, s, large, "more than ten bytes")
 	inbox, err := large.Mailbox("INBOX")
 	trash, trashErr := large.Mailbox("Trash")
-	if err := errors.Join(err, trashErr); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, trashErr))
 	imported := []commit.ImportMessage{{AppendMessage: commit.AppendMessage{Message: m}, Source: 1}}
 	if _, err := s.Commit.Import(ctx, large, inbox.ID, imported, false); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("Import: %v", err)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
@@ -21,13 +21,9 @@ import (
 func (l *locked) propose(c *commandpb.Command) {
 	l.t.Helper()
 	b, err := command.Encode(c)
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	testkit.NoError(l.t, err)
 	out, err := l.s.Solo(cluster.Directory).Propose(l.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: b})
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	testkit.NoError(l.t, err)
 	if res, err := command.DecodeResult(out.Value); err != nil || res.Code != commandpb.Code_OK {
 		l.t.Fatalf("%T: %v, %v", c.Op, res, err)
 	}
@@ -59,20 +55,14 @@ func TestTheft(t *testing.T) {
 	if _, err := l.s.Ring.NewRoot(); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.s.Ring.UseRoot(2); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.s.Ring.UseRoot(2))
 	propose(&commandpb.Command{Op: &commandpb.Command_BeginRoot{BeginRoot: &commandpb.BeginRoot{Epoch: 2, Mark: mark(2)}}})
 	propose(&commandpb.Command{Op: &commandpb.Command_UseRoot{UseRoot: &commandpb.UseRoot{Epoch: 2}}})
 	a := l.s.Open(l.id)
 	next, err := a.Keys().Rotate()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	wrapped, err := l.s.Ring.WrapAccount(next)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	propose(&commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: &commandpb.Reseal{Items: []*commandpb.Reseal_Item{{
 		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(l.id)), Old: a.WrappedKeys(), Sealed: wrapped,
 	}}}}})
@@ -83,9 +73,7 @@ func TestTheft(t *testing.T) {
 	dropRoot(t, l, propose)
 	setting := func() string {
 		upTo, err := lookup.ReadRecord[json.RawMessage](l.s.Lookup, "mail/resealed")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return string(upTo)
 	}
 	// The group does not answer at first; the next step begins again.
@@ -93,7 +81,7 @@ func TestTheft(t *testing.T) {
 	group.Before(func(cluster.Proposal) error { return cluster.ErrUnavailable })
 	driver.Step(t.Context())
 	group.Before(nil)
-	waittest.Until(t, 30*time.Second, "mail is sealed anew", func() bool {
+	testkit.WaitUntil(t, 30*time.Second, "mail is sealed anew", func() bool {
 		driver.Step(context.Background())
 		return setting() == "1"
 	})
@@ -113,16 +101,14 @@ func dropRoot(t *testing.T, l *locked, propose func(*commandpb.Command)) {
 	r := l.s.Directory().Read()
 	defer r.Close()
 	var items []*commandpb.Reseal_Item
-	if err := r.Sealed(func(s directory.Sealed) (bool, error) {
+	testkit.NoError(t, r.Sealed(func(s directory.Sealed) (bool, error) {
 		if s.Epoch() == 1 {
 			// Only its epoch counts here.
 			v := append([]byte{1, 0, 0, 0, 2}, s.Value[5:]...)
 			items = append(items, &commandpb.Reseal_Item{What: s.What, Key: bytes.Clone(s.Key), Old: bytes.Clone(s.Value), Sealed: v})
 		}
 		return true, nil
-	}); err != nil {
-		t.Fatal(err)
-	}
+	}))
 	if len(items) > 0 {
 		propose(&commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: &commandpb.Reseal{Items: items}}})
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -23,15 +24,8 @@ type keeping struct {
 func newKeeping(t *testing.T, o storetest.Options) keeping {
 	s := storetest.NewWith(t, o)
 	k := keeping{t, s, s.Account("anna@example.org", "pw")}
-	k.check(s.Commit.SetUndeleteTime(ctx, k.a, new(72*time.Hour)))
+	testkit.NoError(t, s.Commit.SetUndeleteTime(ctx, k.a, new(72*time.Hour)))
 	return k
-}
-
-func (k keeping) check(err error) {
-	k.Helper()
-	if err != nil {
-		k.Fatal(err)
-	}
 }
 
 func (k keeping) id(name string) mailstore.MailboxID { return mailbox(k, k.a, name).ID }
@@ -39,7 +33,7 @@ func (k keeping) id(name string) mailstore.MailboxID { return mailbox(k, k.a, na
 func (k keeping) fill(name string, subjects ...string) {
 	k.Helper()
 	if _, err := k.s.Commit.Create(ctx, k.a, name, 0); !errors.Is(err, mailstore.ErrMailboxExists) {
-		k.check(err)
+		testkit.NoError(k, err)
 	}
 	for _, subject := range subjects {
 		appendTo(k, k.s, k.a, k.id(name), subject, 0)
@@ -48,7 +42,7 @@ func (k keeping) fill(name string, subjects ...string) {
 
 func (k keeping) empty(name string) {
 	k.Helper()
-	k.check(k.s.Commit.Remove(ctx, k.a, k.id(name), everything))
+	testkit.NoError(k, k.s.Commit.Remove(ctx, k.a, k.id(name), everything))
 }
 
 func (k keeping) tryUndelete(a *lookup.Account, since time.Duration, name string) (commit.Undeleted, error) {
@@ -68,7 +62,7 @@ func (k keeping) undelete(since time.Duration, name string, messages, mailboxes 
 
 func (k keeping) countBodies() (n int) {
 	m, _ := k.s.MailState(k.a.Group())
-	k.check(m.LiveBodies(func(cluster.BodyRef) error { n++; return nil }))
+	testkit.NoError(k, m.LiveBodies(func(cluster.BodyRef) error { n++; return nil }))
 	return n
 }
 
@@ -80,11 +74,11 @@ func TestUndeleteMessages(t *testing.T) {
 	appendTo(t, k.s, k.a, k.id("Work"), "new", mailstore.FlagSeen|mailstore.FlagDeleted, "$Label")
 	before := first(t, k.a, "Work")
 	_, seq, err := k.s.Commit.Expunge(ctx, k.a, k.id("Work"), everything)
-	k.check(err)
+	testkit.NoError(t, err)
 	if q, err := k.a.Quota(); err != nil || q.UsedMessages != 0 {
 		t.Errorf("hidden mail counts for the quota: %+v, %v", q, err)
 	}
-	k.check(k.s.Commit.Rename(ctx, k.a, "Work", "Job"))
+	testkit.NoError(t, k.s.Commit.Rename(ctx, k.a, "Work", "Job"))
 	k.fill("Work")
 	k.undelete(time.Hour, "", 1, 0)
 	k.undelete(time.Hour, "", 0, 0)
@@ -95,16 +89,16 @@ func TestUndeleteMessages(t *testing.T) {
 		t.Errorf("a session sees %+v, %v", changes, err)
 	}
 	k.undelete(0, "Work", 0, 0)
-	k.check(k.s.Commit.SuspendAccount(ctx, k.a.ID()))
+	testkit.NoError(t, k.s.Commit.SuspendAccount(ctx, k.a.ID()))
 	k.undelete(0, "Job", 1, 0)
 }
 
 func TestUndeleteMakesNoDuplicates(t *testing.T) {
 	k := newKeeping(t, storetest.Options{})
 	k.fill("INBOX", "renamed")
-	k.check(k.s.Commit.Rename(ctx, k.a, "INBOX", "Old"))
+	testkit.NoError(t, k.s.Commit.Rename(ctx, k.a, "INBOX", "Old"))
 	k.fill("INBOX", "trashed")
-	must[commit.Copied](t)(k.s.Commit.Copy(ctx, k.a, k.id("INBOX"), everything, k.id("Trash"), false))
+	testkit.Must(k.s.Commit.Copy(ctx, k.a, k.id("INBOX"), everything, k.id("Trash"), false))
 	k.empty("INBOX")
 	k.undelete(0, "", 0, 0)
 	k.empty("Trash")
@@ -120,20 +114,20 @@ func TestUndeleteMailboxes(t *testing.T) {
 	k.fill("Shared", "shared")
 	k.fill("Private", "private")
 	k.fill("Again", "former")
-	k.check(k.s.Commit.SetACL(ctx, k.a, k.id("Shared"), bo, commit.Set, mailstore.AllRights))
-	k.check(k.s.Commit.Subscribe(ctx, k.a, "Sent", false))
+	testkit.NoError(t, k.s.Commit.SetACL(ctx, k.a, k.id("Shared"), bo, commit.Set, mailstore.AllRights))
+	testkit.NoError(t, k.s.Commit.Subscribe(ctx, k.a, "Sent", false))
 	validity := mailbox(t, k.a, "A/B/C").UIDValidity
 	for _, name := range []string{"A/B/C", "A/B/Empty", "A/B", "A", "Private", "Again", "Sent", "Junk"} {
-		k.check(k.s.Commit.Delete(ctx, k.a, name))
+		testkit.NoError(t, k.s.Commit.Delete(ctx, k.a, name))
 	}
-	k.check(k.s.Commit.Delete(ctx, k.a.As(bo), "Shared"))
+	testkit.NoError(t, k.s.Commit.Delete(ctx, k.a.As(bo), "Shared"))
 	if _, err := k.tryUndelete(k.a.As(bo), 0, ""); !errors.Is(err, mailstore.ErrNotPermitted) {
 		t.Errorf("another user undeletes: %v", err)
 	}
 	k.fill("Again", "later")
 	k.fill("Private")
-	k.check(k.s.Commit.SetACL(ctx, k.a, k.id("Private"), bo, commit.Set, mailstore.AllRights))
-	must[mailstore.MailboxID](t)(k.s.Commit.Create(ctx, k.a, "Spam", mailstore.UseJunk))
+	testkit.NoError(t, k.s.Commit.SetACL(ctx, k.a, k.id("Private"), bo, commit.Set, mailstore.AllRights))
+	testkit.Must(k.s.Commit.Create(ctx, k.a, "Spam", mailstore.UseJunk))
 
 	k.undelete(0, "A/B", 1, 4)
 	k.undelete(0, "", 3, 4)
@@ -161,13 +155,13 @@ func TestUndeleteInPiecesWithinQuota(t *testing.T) {
 	for i := range 450 {
 		msgs = append(msgs, commit.AppendMessage{Message: *message(fmt.Sprint(i), 10)})
 	}
-	must[commit.Appended](t)(k.s.Commit.Append(ctx, k.a, k.id("Large"), msgs, 0))
-	k.check(k.s.Commit.Delete(ctx, k.a, "Large"))
-	k.check(k.s.Commit.SetQuota(ctx, k.a.ID(), 0, 300))
+	testkit.Must(k.s.Commit.Append(ctx, k.a, k.id("Large"), msgs, 0))
+	testkit.NoError(t, k.s.Commit.Delete(ctx, k.a, "Large"))
+	testkit.NoError(t, k.s.Commit.SetQuota(ctx, k.a.ID(), 0, 300))
 	if got, err := k.tryUndelete(k.a, 0, ""); !errors.Is(err, mailstore.ErrOverQuota) || got.Messages != 300 {
 		t.Fatalf("%+v, %v", got, err)
 	}
-	k.check(k.s.Commit.SetQuota(ctx, k.a.ID(), 0, 0))
+	testkit.NoError(t, k.s.Commit.SetQuota(ctx, k.a.ID(), 0, 0))
 	k.undelete(0, "", 150, 0)
 	if got := listing(t, k.a, "Large"); len(got) != 450 || got[449] != "900 449" {
 		t.Errorf("%d messages, the last is %q", len(got), got[len(got)-1])
@@ -177,17 +171,17 @@ func TestUndeleteInPiecesWithinQuota(t *testing.T) {
 func TestHiddenMailEnds(t *testing.T) {
 	for name, end := range map[string]func(keeping){
 		"expired": func(k keeping) { k.s.Advance(71 * time.Hour) },
-		"shorter": func(k keeping) { k.check(k.s.Commit.SetUndeleteTime(ctx, k.a, new(time.Hour))) },
-		"off":     func(k keeping) { k.check(k.s.Commit.SetUndeleteTime(ctx, k.a, nil)) },
-		"purged":  func(k keeping) { k.check(k.s.Commit.PurgeDeleted(ctx, k.a)) },
-		"closed":  func(k keeping) { k.check(k.s.Commit.CloseAccount(ctx, k.a.ID())) },
+		"shorter": func(k keeping) { testkit.NoError(t, k.s.Commit.SetUndeleteTime(ctx, k.a, new(time.Hour))) },
+		"off":     func(k keeping) { testkit.NoError(t, k.s.Commit.SetUndeleteTime(ctx, k.a, nil)) },
+		"purged":  func(k keeping) { testkit.NoError(t, k.s.Commit.PurgeDeleted(ctx, k.a)) },
+		"closed":  func(k keeping) { testkit.NoError(t, k.s.Commit.CloseAccount(ctx, k.a.ID())) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKeeping(t, storetest.Options{})
 			k.fill("INBOX", "one")
 			k.fill("Folder", "two")
 			k.empty("INBOX")
-			k.check(k.s.Commit.Delete(ctx, k.a, "Folder"))
+			testkit.NoError(t, k.s.Commit.Delete(ctx, k.a, "Folder"))
 			driver := k.s.Commit.NewDriver()
 			driver.Step(ctx)
 			driver.Step(ctx)
@@ -209,7 +203,7 @@ func TestUndeleteAfterLockAndUnlock(t *testing.T) {
 	content := first(t, k.a, "INBOX").Content
 	k.empty("INBOX")
 	_, n, err := k.s.Commit.LockAccount(ctx, k.a.ID(), []byte("pw"))
-	k.check(err)
+	testkit.NoError(t, err)
 	k.a = k.s.Open(k.a.ID())
 	v := k.a.Read()
 	_, err = v.Content(content)
@@ -217,7 +211,7 @@ func TestUndeleteAfterLockAndUnlock(t *testing.T) {
 		t.Errorf("%d messages are locked, and the hidden one opens with %v", n, err)
 	}
 	k.undelete(0, "", 1, 0)
-	must[int](t)(k.s.Commit.UnlockAccount(ctx, k.a.ID(), []byte("pw")))
+	testkit.Must(k.s.Commit.UnlockAccount(ctx, k.a.ID(), []byte("pw")))
 	wantList(t, k.s.Open(k.a.ID()), "INBOX", "2 hidden")
 }
 
@@ -228,15 +222,15 @@ func TestHiddenMailCountsForReserve(t *testing.T) {
 	if err := k.s.Commit.CheckReserve(ctx, k.a.Group(), k.a.ID()); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("with hidden mail: %v", err)
 	}
-	k.check(k.s.Commit.PurgeDeleted(ctx, k.a))
-	k.check(k.s.Commit.CheckReserve(ctx, k.a.Group(), k.a.ID()))
+	testkit.NoError(t, k.s.Commit.PurgeDeleted(ctx, k.a))
+	testkit.NoError(t, k.s.Commit.CheckReserve(ctx, k.a.Group(), k.a.ID()))
 }
 
 func TestDriverCopiesUndeleteTime(t *testing.T) {
 	s := storetest.New(t)
 	k := keeping{t, s, s.Account("anna@example.org", "pw")}
 	// The change of the terms is interrupted before it reaches the mail group.
-	k.check(commit.ChangeAccountRecord(ctx, s.Commit, k.a.ID(), lookup.RecordTerms, func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
+	testkit.NoError(t, commit.ChangeAccountRecord(ctx, s.Commit, k.a.ID(), lookup.RecordTerms, func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
 	s.Commit.NewDriver().Step(ctx)
 	if got, err := k.a.ReadUndelete(); err != nil || got.Keep != time.Hour {
 		t.Errorf("%+v, %v", got, err)

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -53,26 +54,20 @@ func openPeerStore(t *testing.T, peers cluster.Peers) *body.Store {
 	fs := vfs.NewMem()
 	fatal := func(err error) { t.Error(err) }
 	j, err := journal.Open(fs, "journal", journal.Options{SegmentSize: 128 << 10, Fatal: fatal})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	store, err := body.Open(fs, "bodies", j, body.Options{
 		Fatal:   fatal,
 		Live:    emptyState{},
 		Peers:   peers,
 		Members: func(cluster.GroupID) []cluster.NodeID { return nil },
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := errors.Join(store.Close(), j.Close()); err != nil {
 			t.Error(err)
 		}
 	})
-	if err := j.Settle(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, j.Settle())
 	return store
 }
 

@@ -16,19 +16,10 @@ import (
 	"filippo.io/age"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
-
-func must[T any](t testing.TB) func(T, error) T {
-	return func(v T, err error) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
 
 // world is a member that keeps the key of a node, and that node's receipt.
 type world struct {
@@ -46,17 +37,13 @@ func newWorld(t *testing.T) *world {
 	t.Helper()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "key")
-	if err := keyring.CreateFileKey(file); err != nil {
-		t.Fatal(err)
-	}
-	ring := must[*keyring.Ring](t)(keyring.Create(filepath.Join(dir, "ring"), keyring.FileSource{Path: file}))
+	testkit.NoError(t, keyring.CreateFileKey(file))
+	ring := testkit.Must(keyring.Create(filepath.Join(dir, "ring"), keyring.FileSource{Path: file}))
 	t.Cleanup(ring.Close)
-	must[keyring.Epoch](t)(ring.NewRoot())
-	w := &world{t: t, ring: ring, member: "localhost:7190", key: must[[keyring.KeySize]byte](t)(keyring.NewUnlockKey())}
+	testkit.Must(ring.NewRoot())
+	w := &world{t: t, ring: ring, member: "localhost:7190", key: testkit.Must(keyring.NewUnlockKey())}
 	pkcs8, spki, err := pki.NewGuestKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	w.spki = spki
 	node := cluster.NodeID{3}
 	w.list = []Deposit{{Node: node, Guest: spki, Unlock: w.key[:], Created: 1}}
@@ -137,9 +124,7 @@ func TestGuestKey(t *testing.T) {
 	if _, spki, err := GuestKey(dir); err != nil || bytes.Equal(spki, w.spki) {
 		t.Fatalf("without a receipt: %v", err)
 	}
-	if err := w.receipt.Write(dir); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.receipt.Write(dir))
 	pkcs8, spki, err := GuestKey(dir)
 	if err != nil || !bytes.Equal(spki, w.spki) || !bytes.Equal(pkcs8, w.receipt.Key) {
 		t.Fatalf("another key than the receipt's: %v", err)
@@ -168,27 +153,21 @@ func TestReceipt(t *testing.T) {
 	if _, err := ReadReceipt(dir); !errors.Is(err, ErrNoReceipt) {
 		t.Fatal(err)
 	}
-	if err := Refresh(dir, []string{"a:1"}); err != nil {
-		t.Fatal(err)
-	}
-	anna := must[*age.X25519Identity](t)(age.GenerateX25519Identity())
-	bo := must[*age.X25519Identity](t)(age.GenerateX25519Identity())
-	w.receipt.Sealed = must[[]byte](t)(SealFor([]age.Recipient{anna.Recipient()}, w.key[:]))
-	if err := w.receipt.Write(dir); err != nil {
-		t.Fatal(err)
-	}
-	b := must[[]byte](t)(os.ReadFile(filepath.Join(dir, ReceiptFile)))
+	testkit.NoError(t, Refresh(dir, []string{"a:1"}))
+	anna := testkit.Must(age.GenerateX25519Identity())
+	bo := testkit.Must(age.GenerateX25519Identity())
+	w.receipt.Sealed = testkit.Must(SealFor([]age.Recipient{anna.Recipient()}, w.key[:]))
+	testkit.NoError(t, w.receipt.Write(dir))
+	b := testkit.Must(os.ReadFile(filepath.Join(dir, ReceiptFile)))
 	if bytes.Contains(b, w.key[:]) || bytes.Contains(b, []byte(hex.EncodeToString(w.key[:]))) {
 		t.Fatal("the receipt has the key in clear")
 	}
-	if err := Refresh(dir, []string{"b:1", "c:1"}); err != nil {
-		t.Fatal(err)
-	}
-	got := must[*Receipt](t)(ReadReceipt(dir))
+	testkit.NoError(t, Refresh(dir, []string{"b:1", "c:1"}))
+	got := testkit.Must(ReadReceipt(dir))
 	if len(got.Nodes) != 2 || got.Node != w.receipt.Node {
 		t.Fatalf("%+v", got.Nodes)
 	}
-	if key := must[[keyring.KeySize]byte](t)(got.OpenWith([]age.Identity{bo, anna})); key != w.key {
+	if key := testkit.Must(got.OpenWith([]age.Identity{bo, anna})); key != w.key {
 		t.Fatal("another key")
 	}
 	if _, err := got.OpenWith([]age.Identity{bo}); !errors.Is(err, ErrIdentity) {
@@ -199,16 +178,14 @@ func TestReceipt(t *testing.T) {
 		t.Fatalf("cut short: %v", err)
 	}
 	for range 2 {
-		if err := RemoveReceipt(dir); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, RemoveReceipt(dir))
 	}
 }
 
 // TestGoldenReceipt: a receipt that was written once is read forever.
 func TestGoldenReceipt(t *testing.T) {
-	b := must[[]byte](t)(os.ReadFile("testdata/escrow.json"))
-	g := must[*Receipt](t)(parseReceipt(b))
+	b := testkit.Must(os.ReadFile("testdata/escrow.json"))
+	g := testkit.Must(parseReceipt(b))
 	if g.Node != (cluster.NodeID{3}) || g.Cluster != "test.1" || len(g.Nodes) != 2 {
 		t.Fatalf("%+v", g)
 	}
@@ -216,9 +193,7 @@ func TestGoldenReceipt(t *testing.T) {
 
 func FuzzParseReceipt(f *testing.F) {
 	b, err := os.ReadFile("testdata/escrow.json")
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		g, err := parseReceipt(b)

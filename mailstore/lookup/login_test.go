@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -17,39 +18,29 @@ func TestLoginRemembered(t *testing.T) {
 	login := func() *lookup.Login {
 		t.Helper()
 		l, err := s.Lookup.Login(ctx, "Anna@example.org")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return l
 	}
 	l := login()
 	if login() != l {
 		t.Error("read again, though nothing has changed")
 	}
-	if err := s.Commit.AddDomain(ctx, "other.example"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.AddDomain(ctx, "other.example"))
 	if again := login(); again == l || again.Version != l.Version {
 		t.Errorf("after a change elsewhere: %+v", again)
 	}
-	if err := s.Commit.SetPassword(ctx, a, []byte("second")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetPassword(ctx, a, []byte("second")))
 	if l = login(); l.Verifiers[0].Check([]byte("first")) || !l.Verifiers[0].Check([]byte("second")) {
 		t.Error("the old password counts")
 	}
 	login()
-	if err := s.Commit.SuspendAccount(ctx, a); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SuspendAccount(ctx, a))
 	for range 2 {
 		if _, err := s.Lookup.Login(ctx, "anna@example.org"); !errors.Is(err, mailstore.ErrSuspended) {
 			t.Errorf("suspended: %v", err)
 		}
 	}
-	if err := s.Commit.ResumeAccount(ctx, a); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.ResumeAccount(ctx, a))
 	l = login()
 	// An exchanged state may have other contents at the same index.
 	s.Lookup.Reset()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -17,9 +18,7 @@ func TestClosedLoginsAdmitNobody(t *testing.T) {
 	s.AddAccount("anna@example.org", "pw")
 	put := func(v string) {
 		t.Helper()
-		if err := commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, v); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, v))
 	}
 	if _, err := s.Lookup.Login(t.Context(), "anna@example.org"); err != nil {
 		t.Fatal(err)

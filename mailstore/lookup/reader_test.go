@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -56,9 +57,7 @@ func TestRoute(t *testing.T) {
 		t.Errorf("a negative answer without a quorum: %v", err)
 	}
 	dir.Unavailable(false)
-	if err := s.Commit.SuspendAccount(ctx, id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SuspendAccount(ctx, id))
 	if got, err := s.Lookup.Route(ctx, "anna", "example.org"); err != nil || got.Status != lookup.Suspended {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -153,9 +152,7 @@ func TestRouteWaitsAfterStart(t *testing.T) {
 	s := storetest.New(t)
 	former := s.AddAccount("anna@example.org", "pw")
 	present := s.AddAccount("berit@example.org", "pw")
-	if err := s.Commit.AddAddress(ctx, former, "info@example.org"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.AddAddress(ctx, former, "info@example.org"))
 	dir, r := s.Solo(cluster.Directory), startReader(s)
 	dir.Unavailable(true)
 	if may, err := r.MaySendAs(short(t), former, "info@example.org"); !errors.Is(err, cluster.ErrUnavailable) {
@@ -181,9 +178,7 @@ func TestRoutesExpire(t *testing.T) {
 			_, err := r.Route(t.Context(), "anna", "example.org")
 			return err
 		}
-		if err := route(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, route())
 		s.Solo(cluster.Directory).Unavailable(true)
 		time.Sleep(4 * time.Second)
 		if err := route(); err != nil {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -16,16 +17,12 @@ func TestRecordKeepsTheCaches(t *testing.T) {
 	if err == nil {
 		err = commit.ChangeAccountRecord(ctx, s.Commit, a.ID(), "logins", func(n *int) error { *n++; return nil })
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if after, err := s.Lookup.Login(ctx, a.Address()); err != nil || after != before {
 		t.Errorf("the login was read again; error %v", err)
 	}
 	for _, want := range []time.Duration{time.Hour, time.Minute} {
-		if err := s.Commit.SetUndeleteTime(ctx, a, &want); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Commit.SetUndeleteTime(ctx, a, &want))
 		if got, err := a.FindUndeleteTime(); err != nil || got != want {
 			t.Errorf("undelete time %v, want %v; error %v", got, want, err)
 		}

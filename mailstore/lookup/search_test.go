@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -18,13 +19,9 @@ import (
 // treat accounts as closed and remove their indexes.
 func TestIndexedBeforeState(t *testing.T) {
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	dir, err := directory.Open(db)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	d := lookup.New(lookup.Config{Directory: dir})
 	if _, err := d.Indexed(nil).Account(t.Context(), 7); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("%v", err)
@@ -39,13 +36,9 @@ func TestIndexedBeforeMail(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "secret")
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	empty, err := state.Open(db, a.Group())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	d := lookup.New(lookup.Config{
 		Ring:      s.Ring,
 		Directory: s.Directory(),

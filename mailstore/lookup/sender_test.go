@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -15,14 +16,10 @@ func TestMaySendAs(t *testing.T) {
 	s := storetest.New(t)
 	anna, bo, off := s.AddAccount("anna@a.example", "pw"), s.AddAccount("bo@a.example", "pw"), s.AddAccount("off@a.example", "pw")
 	w := s.Commit
-	if err := errors.Join(w.AddAddress(ctx, anna, "*@a.example"), w.AddAddress(ctx, bo, "anna+bo@a.example"), w.SetPostmaster(ctx, anna),
-		w.SetSenders(ctx, "bo@a.example", []mailstore.AccountID{anna, off}), w.SuspendAccount(ctx, off)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(w.AddAddress(ctx, anna, "*@a.example"), w.AddAddress(ctx, bo, "anna+bo@a.example"), w.SetPostmaster(ctx, anna),
+		w.SetSenders(ctx, "bo@a.example", []mailstore.AccountID{anna, off}), w.SuspendAccount(ctx, off)))
 	cia := s.AddAccount("cia@c.example", "pw")
-	if err := w.AddAddress(ctx, cia, "*@c.example"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.AddAddress(ctx, cia, "*@c.example"))
 	for address, want := range map[string]bool{"shop@c.example": true, "postmaster@c.example": false, "abuse+x@c.example": false} {
 		if got, err := s.Lookup.MaySendAs(ctx, cia, address); got != want || err != nil {
 			t.Errorf("not the postmaster, as %s: %t, %v", address, got, err)
@@ -53,13 +50,9 @@ func TestReturnPathCatchesUp(t *testing.T) {
 	a := s.Account("anna@a.example", "pw")
 	s.AddAccount("bo@b.example", "pw")
 	add := func() error { return s.Commit.AddAddress(ctx, a.ID(), "anna@b.example") }
-	if err := add(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, add())
 	path, err := a.ReturnPath(ctx, "anna@b.example", now)
-	if err := errors.Join(err, s.RemoveAddress(a.ID(), "anna@b.example")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, s.RemoveAddress(a.ID(), "anna@b.example")))
 	dir := s.Solo(cluster.Directory)
 	dir.OnRead(func() error {
 		dir.OnRead(nil)
@@ -78,9 +71,7 @@ func TestReturnPathDomains(t *testing.T) {
 	for _, domain := range append(domains[1:3:3], "other.example") {
 		s.AddAccount("bo@"+domain, "pw")
 	}
-	if err := errors.Join(s.Commit.AddAddress(ctx, a.ID(), "anna@b.example"), s.Commit.AddAddress(ctx, a.ID(), "anna@c.example")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(s.Commit.AddAddress(ctx, a.ID(), "anna@b.example"), s.Commit.AddAddress(ctx, a.ID(), "anna@c.example")))
 	want := func(local, domain string, valid bool) {
 		t.Helper()
 		if _, err := s.Lookup.Returned(ctx, local, domain, now); (err == nil) != valid || err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
@@ -98,8 +89,6 @@ func TestReturnPathDomains(t *testing.T) {
 	for _, domain := range append(domains, "other.example") {
 		want(locals["b.example"], domain, domain == "b.example")
 	}
-	if err := s.RemoveAddress(a.ID(), "anna@b.example"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.RemoveAddress(a.ID(), "anna@b.example"))
 	want(locals["b.example"], "b.example", false)
 }

@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -101,23 +102,17 @@ func TestSinceLost(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	inbox, err := a.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	grow := func() mailstore.ModSeq {
 		t.Helper()
 		done, err := s.Commit.Append(ctx, a, inbox.ID, []commit.AppendMessage{message(1)}, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return done.ModSeq
 	}
 	grow()
 	kept := grow()
 	jump, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_Jump{Jump: &commandpb.Jump{Uids: 1 << 20, Modseqs: 1 << 32}}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := s.Solo(a.Group()).Propose(ctx, cluster.Proposal{Op: commit.NewOp(), Command: jump}); err != nil {
 		t.Fatal(err)
 	}
@@ -126,9 +121,7 @@ func TestSinceLost(t *testing.T) {
 		v := a.Read()
 		defer v.Close()
 		got, err := v.Since(inbox.ID, m)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return got
 	}
 	// The client saw a third message come, and two flags change.
@@ -154,9 +147,7 @@ func TestKeywords(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	box, err := a.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := s.Commit.Append(ctx, a, box.ID, []commit.AppendMessage{message(1)}, 0); err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -19,9 +20,7 @@ func TestUIDsTwin(t *testing.T) {
 	a := s.Account("anna@example.org", "pw")
 	inbox := fill(t, s, a, 50)
 	other, err := s.Commit.Create(ctx, a, "other", 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	boxes := []mailstore.MailboxID{inbox, other}
 	rapid.Check(t, func(t *rapid.T) {
 		var views []*lookup.View
@@ -73,9 +72,7 @@ func TestGatherMuch(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	m, err := a.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var msgs []commit.AppendMessage
 	for i := range 80 {
 		msg := message(i)
@@ -89,24 +86,18 @@ func TestGatherMuch(t *testing.T) {
 	}
 	var ids []mailstore.ContentID
 	v := a.Read()
-	if err := v.Messages(m.ID, everything, func(m *mailstore.Message) error { ids = append(ids, m.Content); return nil }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, v.Messages(m.ID, everything, func(m *mailstore.Message) error { ids = append(ids, m.Content); return nil }))
 	var g lookup.Gathered
 	err = v.Gather(&g, ids)
 	v.Close()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, _, err := s.Commit.Expunge(ctx, a, m.ID, everything); err != nil {
 		t.Fatal(err)
 	}
 	open := func(i int) bool {
 		var c lookup.Content
 		ok, err := g.Open(i, &c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if ok && (len(c.Summary) != 32<<10+1 || c.Summary[32<<10] != byte(i) || c.ID() != ids[i]) {
 			t.Errorf("summary %d: %d octets", i, len(c.Summary))
 		}

@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
@@ -43,9 +44,7 @@ func message(i int) commit.AppendMessage {
 func fill(t testing.TB, s *storetest.Stack, a *lookup.Account, n int) mailstore.MailboxID {
 	t.Helper()
 	m, err := a.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for i := 0; i < n; {
 		var msgs []commit.AppendMessage
 		for ; i < n && len(msgs) < 500; i++ {
@@ -94,15 +93,11 @@ func TestView(t *testing.T) {
 	ids[5], ids[9] = ids[9], ids[5]
 	n := 0
 	var g lookup.Gathered
-	if err := v.Gather(&g, append(ids, mailstore.ContentID{1}, ids[0])); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, v.Gather(&g, append(ids, mailstore.ContentID{1}, ids[0])))
 	var c lookup.Content
 	for i, id := range append(ids, mailstore.ContentID{1}, ids[0]) {
 		ok, err := g.Open(i, &c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if id == (mailstore.ContentID{1}) {
 			if ok {
 				t.Error("a content that is not there")
@@ -110,9 +105,7 @@ func TestView(t *testing.T) {
 			continue
 		}
 		single, err := v.Content(id)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if !ok || c.ID() != id || !bytes.Equal(single.Summary, c.Summary) || !strings.HasPrefix(string(c.Summary), "summary ") || single.Size != c.Size || len(c.Prefix) != 0 {
 			t.Errorf("content %d: %q and %q", i, single.Summary, c.Summary)
 		}
@@ -155,9 +148,7 @@ func TestViewIsConsistent(t *testing.T) {
 	v := a.Read()
 	defer v.Close()
 	before, err := v.Mailbox(box)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	fill(t, s, a, 5)
 	if _, err := s.Commit.Store(ctx, a, box, everything, commit.FlagChange{Flags: mailstore.FlagDeleted}); err != nil {
 		t.Fatal(err)
@@ -179,9 +170,7 @@ func TestNothingIsServedAfterItsEnd(t *testing.T) {
 	s := storetest.New(t)
 	a := s.Account("anna@example.org", "pw")
 	box, err := s.Commit.Create(ctx, a, "Gone", 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := s.Commit.Append(ctx, a, box, []commit.AppendMessage{message(1)}, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -194,15 +183,11 @@ func TestNothingIsServedAfterItsEnd(t *testing.T) {
 	if err := read(); err != nil || id == (mailstore.ContentID{}) {
 		t.Fatalf("%x, %v", id, err)
 	}
-	if err := s.Commit.Delete(ctx, a, "Gone"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Delete(ctx, a, "Gone"))
 	if err := read(); !errors.Is(err, mailstore.ErrNoMailbox) {
 		t.Errorf("a deleted mailbox: %v", err)
 	}
-	if err := s.Commit.CloseAccount(ctx, a.ID()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(ctx, a.ID()))
 	v := a.Read()
 	defer v.Close()
 	for what, err := range map[string]error{
@@ -321,13 +306,9 @@ func (never) DurableApplied(cluster.GroupID) uint64                    { return 
 
 func bodies(t testing.TB) *body.Store {
 	j, err := journal.Open(vfs.NewMem(), "j", journal.Options{Fatal: func(err error) { t.Error(err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := body.Open(vfs.NewMem(), "b", j, body.Options{Fatal: func(err error) { t.Error(err) }, Live: never{}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := errors.Join(s.Close(), j.Close()); err != nil {
 			t.Error(err)
@@ -346,48 +327,34 @@ func TestBody(t *testing.T) {
 	head := "Subject: x\r\n\r\n"
 	rcpt := commit.Recipient{Account: a.ID(), Group: a.Group(), Prefix: []byte("Return-Path: <>\r\n")}
 	m := &commit.Message{Raw: []byte(head + text), HeaderLen: len(head)}
-	if err := s.Commit.Deliver(ctx, commit.NewOp(), m, []commit.Recipient{rcpt})[0]; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.Deliver(ctx, commit.NewOp(), m, []commit.Recipient{rcpt})[0])
 	whole := string(rcpt.Prefix) + string(m.Raw)
 	box, err := a.Mailbox("INBOX")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	v := a.Read()
 	defer v.Close()
 	var c *lookup.Content
-	if err := v.Messages(box.ID, everything, func(msg *mailstore.Message) (err error) { c, err = v.Content(msg.Content); return err }); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, v.Messages(box.ID, everything, func(msg *mailstore.Message) (err error) { c, err = v.Content(msg.Content); return err }))
 	// What the stack stored, as bytes, to be put whole or damaged.
 	sealed := func() (cluster.BodyID, []byte) {
 		for g := range 3 {
 			st, _ := s.MailState(cluster.GroupID(g + 1))
 			var ref cluster.BodyRef
-			if err := st.LiveBodies(func(r cluster.BodyRef) error { ref = r; return nil }); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, st.LiveBodies(func(r cluster.BodyRef) error { ref = r; return nil }))
 			if ref.Size == 0 {
 				continue
 			}
 			h, err := real.Open(cluster.GroupID(g+1), ref.ID)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			b, err := io.ReadAll(io.NewSectionReader(h, 0, h.Size()))
-			if err := errors.Join(err, h.Close()); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, errors.Join(err, h.Close()))
 			return ref.ID, b
 		}
 		t.Fatal("no body")
 		return cluster.BodyID{}, nil
 	}
 	id, good := sealed()
-	if err := copies.members.Put(ctx, a.Group(), id, good); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, copies.members.Put(ctx, a.Group(), id, good))
 	read := func(what string) {
 		t.Helper()
 		b, err := v.OpenBody(ctx, c)
@@ -429,9 +396,7 @@ func TestBody(t *testing.T) {
 		copies.here, copies.fetched = bodies(t), 0
 		bad := bytes.Clone(good)
 		bad[spoil] ^= 1
-		if err := copies.here.Put(ctx, a.Group(), id, bad); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, copies.here.Put(ctx, a.Group(), id, bad))
 		read(fmt.Sprint("damaged at ", spoil))
 		if copies.fetched != 1 {
 			t.Errorf("damaged at %d: fetched %d times", spoil, copies.fetched)
@@ -445,17 +410,13 @@ func TestBody(t *testing.T) {
 	copies.here = bodies(t)
 	bad := bytes.Clone(good)
 	bad[0] ^= 1
-	if err := copies.here.Put(ctx, a.Group(), id, bad); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, copies.here.Put(ctx, a.Group(), id, bad))
 	if _, err := v.OpenBody(ctx, c); !errors.Is(err, mailstore.ErrExpunged) {
 		t.Errorf("damaged here and gone elsewhere: %v", err)
 	}
 	// A member that is down may have a good copy, so the error must not be final.
 	copies.here, copies.members, copies.gone = bodies(t), bodies(t), false
-	if err := copies.here.Put(ctx, a.Group(), id, bad); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, copies.here.Put(ctx, a.Group(), id, bad))
 	if _, err := v.OpenBody(ctx, c); !errors.Is(err, cluster.ErrNotHere) || errors.Is(err, mailstore.ErrDamaged) {
 		t.Errorf("damaged here and out of reach elsewhere: %v", err)
 	}
@@ -490,9 +451,7 @@ func BenchmarkContents(b *testing.B) {
 	a := s.Account("anna@example.org", "pw")
 	const n = 10000
 	m, err := a.Mailbox("INBOX")
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	for i := 0; i < n; {
 		var msgs []commit.AppendMessage
 		for ; i < n && len(msgs) < 500; i++ {
@@ -506,9 +465,7 @@ func BenchmarkContents(b *testing.B) {
 	}
 	var ids []mailstore.ContentID
 	v := a.Read()
-	if err := v.Messages(m.ID, everything, func(m *mailstore.Message) error { ids = append(ids, m.Content); return nil }); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, v.Messages(m.ID, everything, func(m *mailstore.Message) error { ids = append(ids, m.Content); return nil }))
 	v.Close()
 	var g lookup.Gathered
 	var c lookup.Content
@@ -519,9 +476,7 @@ func BenchmarkContents(b *testing.B) {
 			v := a.Read()
 			err := v.Gather(&g, part)
 			v.Close()
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			for i := range part {
 				if ok, err := g.Open(i, &c); !ok || err != nil {
 					b.Fatal(i, err)
@@ -539,21 +494,13 @@ func BenchmarkOpenBody(b *testing.B) {
 	v := a.Read()
 	defer v.Close()
 	var c *lookup.Content
-	if err := v.Messages(box, everything, func(m *mailstore.Message) (err error) { c, err = v.Content(m.Content); return err }); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, v.Messages(box, everything, func(m *mailstore.Message) (err error) { c, err = v.Content(m.Content); return err }))
 	b.ReportAllocs()
 	for b.Loop() {
 		body, err := v.OpenBody(ctx, c)
-		if err != nil {
-			b.Fatal(err)
-		}
-		if err := body.WriteRange(io.Discard, 0, body.Size()); err != nil {
-			b.Fatal(err)
-		}
-		if err := body.Close(); err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
+		testkit.NoError(b, body.WriteRange(io.Discard, 0, body.Size()))
+		testkit.NoError(b, body.Close())
 	}
 }
 

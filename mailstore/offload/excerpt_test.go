@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/seal"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
@@ -41,7 +42,7 @@ func (f *fixture) readStart(m message, n int) error {
 func (f *fixture) wantExcerpt(want bool, m message) {
 	f.Helper()
 	excerpt, err := f.mail.Excerpt(m.body)
-	f.check(err)
+	testkit.NoError(f, err)
 	if (excerpt != nil) != want {
 		f.Errorf("message %d has an excerpt of %d bytes", m.uid, len(excerpt))
 	}
@@ -61,7 +62,7 @@ func TestExcerptLivesWhileOffloaded(t *testing.T) {
 	f.wantExcerpt(false, removed)
 	f.RecordLost(f.account.Group(), lost.body)
 	f.wantExcerpt(false, lost)
-	f.check(f.Offload.Detach(f.Context(), false))
+	testkit.NoError(t, f.Offload.Detach(f.Context(), false))
 	f.PassHours(2)
 	f.want(false, recalled)
 	f.wantExcerpt(false, recalled)
@@ -74,14 +75,14 @@ func TestLargeExcerpts(t *testing.T) {
 	kept := []message{f.addWithHeader(size), f.addWithHeader(size), f.addWithHeader(size)}
 	tooLarge := f.addWithHeader(command.MaxExcerpt)
 	f.OffloadAll()
-	f.check(f.readStart(kept[0], size+1)) // goes on in the bucket
-	f.check(f.readStart(tooLarge, size))
+	testkit.NoError(t, f.readStart(kept[0], size+1)) // goes on in the bucket
+	testkit.NoError(t, f.readStart(tooLarge, size))
 	f.want(true, append(kept, tooLarge)...)
 
 	f.PassHours(1) // empties the cache
 	f.store.SetFault(offloadtest.Refuse)
 	for _, m := range kept {
-		f.check(f.readStart(m, size))
+		testkit.NoError(t, f.readStart(m, size))
 		if err := f.readStart(m, size+1); !errors.Is(err, mailstore.ErrBucket) {
 			t.Errorf("reading beyond the header: %v", err)
 		}
@@ -114,7 +115,7 @@ func TestWrongExcerptIsPassedOver(t *testing.T) {
 			}
 			f.store.SetFault(nil)
 			f.PassHours(1)
-			f.check(f.readStart(m, size))
+			testkit.NoError(t, f.readStart(m, size))
 		})
 	}
 }
@@ -134,7 +135,7 @@ func (f *fixture) findUpload(m message) string {
 func (f *fixture) cutExcerpt(m message) []byte {
 	f.Helper()
 	excerpt, err := seal.CutExcerpt(f.store.ReadObject(f.findUpload(m)))
-	f.check(err)
+	testkit.NoError(f, err)
 	return excerpt
 }
 
@@ -147,5 +148,5 @@ func (f *fixture) offloadWithExcerpt(m message, excerpt []byte) {
 		Account: uint64(f.account.ID()), Content: m.content[:], Body: m.body[:], Suffix: suffix, Excerpt: excerpt,
 	}
 	c := &commandpb.Offload{Generation: f.settings().Generation, Items: []*commandpb.Offload_Item{item}}
-	f.check(f.Commit.Offload(f.Context(), f.account.Group(), c))
+	testkit.NoError(f, f.Commit.Offload(f.Context(), f.account.Group(), c))
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -45,13 +46,6 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-func (f *fixture) check(err error) {
-	f.Helper()
-	if err != nil {
-		f.Fatal(err)
-	}
-}
-
 func newMessage(size int) commit.Message {
 	const head = "Subject: test\r\n\r\n"
 	raw := append([]byte(head), make([]byte, size)...)
@@ -68,16 +62,16 @@ func (f *fixture) add(size int) message {
 func (f *fixture) addMessage(msg commit.Message) (m message) {
 	f.Helper()
 	res, err := f.Commit.Append(f.Context(), f.account, state.Inbox, []commit.AppendMessage{{Message: msg}}, 0)
-	f.check(err)
+	testkit.NoError(f, err)
 	m.uid, m.raw = res.UIDs[0], msg.Raw
 	v := f.account.Read()
 	defer v.Close()
-	f.check(v.Messages(state.Inbox, []mailstore.Range{{First: m.uid, Last: m.uid}}, func(row *mailstore.Message) error {
+	testkit.NoError(f, v.Messages(state.Inbox, []mailstore.Range{{First: m.uid, Last: m.uid}}, func(row *mailstore.Message) error {
 		m.content = row.Content
 		return nil
 	}))
 	r := f.mail.Read()
-	f.check(errors.Join(r.ContentBodiesAfter(state.ContentKey{}, func(key state.ContentKey, ref cluster.BodyRef) (bool, error) {
+	testkit.NoError(f, errors.Join(r.ContentBodiesAfter(state.ContentKey{}, func(key state.ContentKey, ref cluster.BodyRef) (bool, error) {
 		if key.ID == m.content {
 			m.body = ref.ID
 		}
@@ -88,7 +82,7 @@ func (f *fixture) addMessage(msg commit.Message) (m message) {
 
 func (f *fixture) remove(m message) {
 	f.Helper()
-	f.check(f.Commit.Remove(f.Context(), f.account, state.Inbox, []mailstore.Range{{First: m.uid, Last: m.uid}}))
+	testkit.NoError(f, f.Commit.Remove(f.Context(), f.account, state.Inbox, []mailstore.Range{{First: m.uid, Last: m.uid}}))
 }
 
 func (f *fixture) findContent(m message) *lookup.Content {
@@ -96,7 +90,7 @@ func (f *fixture) findContent(m message) *lookup.Content {
 	v := f.account.Read()
 	defer v.Close()
 	c, err := v.Content(m.content)
-	f.check(err)
+	testkit.NoError(f, err)
 	return c
 }
 
@@ -117,7 +111,7 @@ func (f *fixture) read(m message) error {
 func (f *fixture) findBody(m message) state.Body {
 	f.Helper()
 	b, _, err := f.mail.Body(m.body)
-	f.check(err)
+	testkit.NoError(f, err)
 	return b
 }
 
@@ -128,7 +122,7 @@ func (f *fixture) want(offloaded bool, messages ...message) {
 		if here, b := f.Bodies.Has(f.account.Group(), m.body), f.findBody(m); here == offloaded || (b.Suffix != 0) != offloaded {
 			f.Fatalf("message %d: on the node %v, suffix %x; want offloaded %v", m.uid, here, b.Suffix, offloaded)
 		}
-		f.check(f.read(m))
+		testkit.NoError(f, f.read(m))
 	}
 }
 
@@ -151,7 +145,7 @@ func (f *fixture) wantWarning(text string) {
 func (f *fixture) status() offload.Status {
 	f.Helper()
 	s, err := f.Offload.Status(f.Context())
-	f.check(err)
+	testkit.NoError(f, err)
 	return s
 }
 
@@ -160,7 +154,7 @@ func (f *fixture) groupStatus() offload.GroupStatus { return f.status().Groups[f
 func (f *fixture) settings() offload.Settings {
 	f.Helper()
 	s, err := lookup.ReadRecord[offload.Settings](f.Lookup, offload.SettingsRecord)
-	f.check(err)
+	testkit.NoError(f, err)
 	return s
 }
 

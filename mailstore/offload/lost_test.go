@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/offload"
@@ -23,20 +24,20 @@ func TestRepairWithoutBucket(t *testing.T) {
 	expectStranded := func(want int) {
 		t.Helper()
 		page, err := f.Offload.ListLost(f.Context(), g, cluster.BodyID{})
-		f.check(err)
+		testkit.NoError(t, err)
 		_, missing, err := offload.CountBodies(f.Lookup, g, f.mail)
-		if f.check(err); len(page.Bodies) != want || !page.IsLast || missing != uint64(want) {
+		if testkit.NoError(t, err); len(page.Bodies) != want || !page.IsLast || missing != uint64(want) {
 			t.Fatalf("%+v and %d missing, want %d", page, missing, want)
 		}
 	}
 	expectStranded(0)
-	f.check(commit.ChangeRecord(f.Context(), f.Commit, offload.SettingsRecord, func(s *offload.Settings) error {
+	testkit.NoError(t, commit.ChangeRecord(f.Context(), f.Commit, offload.SettingsRecord, func(s *offload.Settings) error {
 		*s = offload.Settings{}
 		return nil
 	}))
 	expectStranded(1)
 	_, err := f.Offload.Repair(f.Context(), g, [][]byte{data})
-	f.check(err)
+	testkit.NoError(t, err)
 	expectStranded(0)
 	f.want(false, m)
 }
@@ -51,12 +52,12 @@ func TestRepairDamagedLastCopy(t *testing.T) {
 	f.mail, _ = f.MailState(g)
 	m, intact := f.add(5000), f.add(100)
 	data, err := f.Bodies.ReadByKey(g, [16]byte(m.body[:]))
-	f.check(err)
+	testkit.NoError(t, err)
 	for _, path := range f.Bodies.ListActiveFiles() {
 		file, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
-		f.check(err)
+		testkit.NoError(t, err)
 		_, err = file.WriteAt(make([]byte, 100), 4500)
-		f.check(errors.Join(err, file.Close()))
+		testkit.NoError(t, errors.Join(err, file.Close()))
 	}
 	if err := f.Bodies.Verify(f.Context(), g, m.body); !errors.Is(err, mailstore.ErrDamaged) {
 		t.Fatalf("the body is not damaged: %v", err)
@@ -64,9 +65,9 @@ func TestRepairDamagedLastCopy(t *testing.T) {
 
 	for _, want := range []int{1, 0} {
 		page, err := f.Offload.ListLost(f.Context(), g, cluster.BodyID{})
-		f.check(err)
+		testkit.NoError(t, err)
 		repaired, err := f.Offload.Repair(f.Context(), g, [][]byte{data})
-		if f.check(err); len(page.Bodies) != want || repaired != want {
+		if testkit.NoError(t, err); len(page.Bodies) != want || repaired != want {
 			t.Fatalf("%d bodies are listed and %d repaired, want %d", len(page.Bodies), repaired, want)
 		}
 	}
@@ -77,7 +78,7 @@ func TestRecoveredClusterWaitsForClaim(t *testing.T) {
 	f := newFixture(t)
 	old, expunged := f.add(100), f.add(100)
 	f.OffloadAll()
-	f.check(commit.ChangeRecord(f.Context(), f.Commit, offload.SettingsRecord, func(s *offload.Settings) error {
+	testkit.NoError(t, commit.ChangeRecord(f.Context(), f.Commit, offload.SettingsRecord, func(s *offload.Settings) error {
 		s.MarkRecovered(f.Now())
 		return nil
 	}))
@@ -88,7 +89,7 @@ func TestRecoveredClusterWaitsForClaim(t *testing.T) {
 	f.wantObjects(2)
 	f.want(true, old)
 	f.want(false, young)
-	f.check(f.Offload.Claim(f.Context()))
+	testkit.NoError(t, f.Offload.Claim(f.Context()))
 	f.PassHours(6)
 	f.wantWarning("")
 	f.wantObjects(2)

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/offload"
@@ -59,7 +59,7 @@ func TestMissingObjects(t *testing.T) {
 }
 
 func TestLostBucket(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	f := newFixture(t)
 	batch := make([]commit.AppendMessage, 100)
 	for range 6 {
@@ -67,14 +67,14 @@ func TestLostBucket(t *testing.T) {
 			batch[i].Message = newMessage(10)
 		}
 		_, err := f.Commit.Append(f.Context(), f.account, 1, batch, 0)
-		f.check(err)
+		testkit.NoError(t, err)
 	}
 	f.OffloadAll()
 	empty := offloadtest.NewStore(t)
 	if err := f.Offload.Set(f.Context(), offload.Change{Address: empty.Address}); !errors.Is(err, offload.ErrUnsuitable) {
 		t.Fatalf("an address without the objects: %v", err)
 	}
-	f.check(f.Offload.Set(f.Context(), offload.Change{Address: empty.Address, AcceptMissing: true}))
+	testkit.NoError(t, f.Offload.Set(f.Context(), offload.Change{Address: empty.Address, AcceptMissing: true}))
 	var proposals atomic.Int64
 	f.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
 		proposals.Add(1)
@@ -88,13 +88,13 @@ func TestLostBucket(t *testing.T) {
 	for page := (offload.MissingPage{}); !page.IsLast; {
 		var err error
 		page, err = f.Offload.ListMissing(f.Context(), f.account.Group(), page.Next)
-		f.check(err)
+		testkit.NoError(t, err)
 		var backup [][]byte
 		for _, ref := range page.Bodies {
 			backup = append(backup, f.store.ReadObject(f.findKey(message{body: ref.ID}, 0)))
 		}
 		_, err = f.Offload.Repair(f.Context(), f.account.Group(), backup)
-		f.check(err)
+		testkit.NoError(t, err)
 	}
 	f.PassHours(3)
 	f.wantWarning("")

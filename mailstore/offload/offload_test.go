@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -26,7 +26,7 @@ import (
 
 func TestOnlyOldAndLargeBodiesLeave(t *testing.T) {
 	f := newFixture(t)
-	f.check(f.Offload.Set(f.Context(), offload.Change{After: new(24 * time.Hour), MinSize: new(uint64(4096))}))
+	testkit.NoError(t, f.Offload.Set(f.Context(), offload.Change{After: new(24 * time.Hour), MinSize: new(uint64(4096))}))
 	old, small := f.add(700_000), f.add(100)
 	f.PassHours(23)
 	young := f.add(5000)
@@ -107,30 +107,30 @@ func TestStaleUploadsDoNotCount(t *testing.T) {
 			t.Errorf("%s: %v", why, err)
 		}
 	}
-	f.check(propose(generation, 0, expunged, kept, 7)) // the content names another body
+	testkit.NoError(t, propose(generation, 0, expunged, kept, 7)) // the content names another body
 	f.remove(expunged)
-	f.check(propose(generation, 0, expunged, kept, 7))
+	testkit.NoError(t, propose(generation, 0, expunged, kept, 7))
 	refused("another generation", propose(generation-1, 0, kept, kept, 7))
 	f.want(false, kept)
 
 	f.PassHours(1)
-	f.check(propose(generation, 0, kept, kept, 7)) // it has a suffix
+	testkit.NoError(t, propose(generation, 0, kept, kept, 7)) // it has a suffix
 	f.want(true, kept)
 	_, err := f.Offload.Repair(f.Context(), group, [][]byte{f.store.ReadObject(f.findKey(kept, 0))})
-	f.check(err)
+	testkit.NoError(t, err)
 	refused("from before a recall", propose(generation, 0, kept, kept, 7))
-	f.check(f.Commit.SetOffload(f.Context(), group, generation+1, false))
+	testkit.NoError(t, f.Commit.SetOffload(f.Context(), group, generation+1, false))
 	refused("closed", propose(generation+1, 1, kept, kept, 7))
 	refused("opened late", f.Commit.SetOffload(f.Context(), group, generation, true))
 	f.want(false, kept)
 }
 
 func TestSweepDeletesOnlyGarbage(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	f := newFixture(t)
 	kept, expunged := f.add(100), f.add(100)
 	f.OffloadAll()
-	f.check(f.Offload.Set(f.Context(), offload.Change{MinSize: new(uint64(1 << 20))}))
+	testkit.NoError(t, f.Offload.Set(f.Context(), offload.Change{MinSize: new(uint64(1 << 20))}))
 	local := f.add(100)
 	stay := []string{f.findKey(kept, 0), f.findKey(local, 1), f.findKey(kept, 0) + ".copy", f.status().Prefix + "/" + f.account.Group().String() + "/notes"}
 	for _, key := range stay[1:] {
@@ -260,7 +260,7 @@ func TestForeignMarkStopsWork(t *testing.T) {
 		t.Errorf("detach: %v", err)
 	}
 
-	f.check(f.Offload.Claim(f.Context()))
+	testkit.NoError(t, f.Offload.Claim(f.Context()))
 	f.store.WriteObject(foreign, nil) // deleted objects can reappear
 	f.PassHours(2)
 	f.want(true, young)
@@ -303,7 +303,7 @@ func TestDetach(t *testing.T) {
 	key := f.findKey(all[0], 0)
 	saved := f.store.ReadObject(key)
 	f.store.DeleteObject(key)
-	f.check(f.Offload.Detach(f.Context(), false))
+	testkit.NoError(t, f.Offload.Detach(f.Context(), false))
 	f.PassHours(6)
 	f.want(false, all[1], all[2], waiting)
 	f.wantWarning("altmail bucket repair")
@@ -320,7 +320,7 @@ func TestDetach(t *testing.T) {
 	f.store = f.AttachBucket()
 	f.OffloadAll()
 	f.want(true, all...)
-	f.check(f.Offload.Detach(f.Context(), true))
+	testkit.NoError(t, f.Offload.Detach(f.Context(), true))
 	f.PassHours(2)
 	f.want(false, all...)
 	if f.wantObjects(4); f.status().Attached {
@@ -331,9 +331,9 @@ func TestDetach(t *testing.T) {
 func TestDetachWaitsForEveryGroup(t *testing.T) {
 	f := newFixture(t)
 	unopened, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_PutGroup{PutGroup: &commandpb.PutGroup{Group: storetest.MailGroups + 1}}})
-	f.check(err)
+	testkit.NoError(t, err)
 	_, err = f.Solo(cluster.Directory).Propose(f.Context(), cluster.Proposal{Op: commit.NewOp(), Command: unopened})
-	f.check(errors.Join(err, f.Offload.Detach(f.Context(), true)))
+	testkit.NoError(t, errors.Join(err, f.Offload.Detach(f.Context(), true)))
 	if f.PassHours(3); !f.status().Attached {
 		t.Error("the bucket is forgotten, although a group may have bodies there")
 	}
@@ -346,11 +346,11 @@ func TestQueuedBodyStays(t *testing.T) {
 	out := &commit.Outgoing{Account: f.account.ID(), Node: cluster.NodeID{1}}
 	out.From, out.To = "anna@example.org", []mailstore.Addressee{{Address: "bo@example.net"}}
 	_, errs, err := f.Commit.Send(f.Context(), commit.NewOp(), &m, out, []commit.Recipient{{Account: f.account.ID(), Group: f.account.Group()}})
-	f.check(errors.Join(err, errors.Join(errs...)))
+	testkit.NoError(t, errors.Join(err, errors.Join(errs...)))
 	f.OffloadAll()
 	f.wantObjects(0)
 	_, _, err = f.Commit.ChangeQueue(f.Context(), commit.QueueDrop, lookup.QueueFilter{})
-	f.check(err)
+	testkit.NoError(t, err)
 	f.OffloadAll()
 	f.wantObjects(1)
 }
@@ -359,10 +359,10 @@ func TestCancelDetach(t *testing.T) {
 	f := newFixture(t)
 	m := f.add(100)
 	f.OffloadAll()
-	f.check(f.Offload.Detach(f.Context(), false))
+	testkit.NoError(t, f.Offload.Detach(f.Context(), false))
 	f.PassHours(1) // the first object is garbage now
 	f.want(false, m)
-	f.check(f.Offload.Attach(f.Context(), offload.Change{Address: f.store.Address}))
+	testkit.NoError(t, f.Offload.Attach(f.Context(), offload.Change{Address: f.store.Address}))
 	if b := f.groupStatus().Backlog; b != nil {
 		t.Errorf("the backlog from before the detach still counts: %+v", b)
 	}
@@ -377,15 +377,15 @@ func TestReadRequests(t *testing.T) {
 	f.OffloadAll()
 	before := f.store.CountReads()
 	b, err := f.account.OpenBody(f.Context(), f.findContent(m))
-	f.check(err)
+	testkit.NoError(t, err)
 	_, err = b.AppendRange(nil, 0, b.HeaderSize())
-	f.check(errors.Join(err, b.Close()))
+	testkit.NoError(t, errors.Join(err, b.Close()))
 	metrics, err := f.Offload.ReadMetrics()
 	if n := f.store.CountReads() - before; n != 1 || err != nil || metrics.ReadBytes != 64<<10 {
 		t.Errorf("the header took %d requests: %+v, %v", n, metrics, err)
 	}
-	f.check(f.read(m))
-	f.check(f.read(m))
+	testkit.NoError(t, f.read(m))
+	testkit.NoError(t, f.read(m))
 	if n := f.store.CountReads() - before; n > 6 {
 		t.Errorf("reading it twice took %d requests", n)
 	}
@@ -409,7 +409,7 @@ func TestReaderCatchesUp(t *testing.T) {
 		group.OnRead(nil)
 		return f.Commit.Recall(f.Context(), f.account.Group(), [][]byte{saved})
 	})
-	f.check(f.read(recalled))
+	testkit.NoError(t, f.read(recalled))
 	group.OnRead(func() error {
 		group.OnRead(nil)
 		f.remove(expunged)

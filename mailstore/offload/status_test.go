@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
@@ -37,7 +38,7 @@ func TestReturnedObjectsAreCounted(t *testing.T) {
 			batch[i].Message = newMessage(10)
 		}
 		_, err := f.Commit.Append(f.Context(), f.account, state.Inbox, batch, 0)
-		f.check(err)
+		testkit.NoError(t, err)
 	}
 	f.OffloadAll()
 	saved := map[string][]byte{}

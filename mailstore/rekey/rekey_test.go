@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
@@ -58,23 +59,23 @@ func newWorld(t *testing.T, nodes int) *world {
 	var index [keyring.KeySize]byte
 	for i := range nodes {
 		n := &fakeNode{w: w, n: i, id: cluster.NodeID{byte(i + 1)}, file: filepath.Join(t.TempDir(), "keyring")}
-		w.must(keyring.CreateFileKey(n.file + ".key"))
+		testkit.NoError(t, keyring.CreateFileKey(n.file+".key"))
 		ring, err := keyring.Create(n.file, keyring.FileSource{Path: n.file + ".key"})
-		w.must(err)
+		testkit.NoError(t, err)
 		n.ring = ring
 		if i == 0 {
 			_, err = ring.NewRoot()
-			w.must(err)
+			testkit.NoError(t, err)
 			roots = ring.Roots()
 			index, _ = ring.IndexKey()
 		} else {
-			w.must(ring.AddRoot(1, roots[1]))
-			w.must(ring.SetIndexKey(index))
+			testkit.NoError(t, ring.AddRoot(1, roots[1]))
+			testkit.NoError(t, ring.SetIndexKey(index))
 		}
 		db, err := machine.Open(vfs.NewMem(), "state", machine.Options{CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
-		w.must(err)
+		testkit.NoError(t, err)
 		n.dir, err = directory.Open(db)
-		w.must(err)
+		testkit.NoError(t, err)
 		t.Cleanup(func() {
 			ps, err := n.dir.Check(context.Background())
 			if err != nil || len(ps) > 0 {
@@ -88,18 +89,11 @@ func newWorld(t *testing.T, nodes int) *world {
 		n.start()
 	}
 	for _, n := range w.nodes {
-		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
+		testkit.NoError(t, n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: n.id[:], Name: fmt.Sprintf("n%d", n.n), Address: "192.0.2.1:1", PublicKey: []byte{byte(n.n)}, Level: 1, ExpectNew: true,
 		}}}))
 	}
 	return w
-}
-
-func (w *world) must(err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
 }
 
 // start restarts the node from its disk.
@@ -169,7 +163,7 @@ func (n *fakeNode) catchUp() []byte {
 		return nil
 	}
 	rs, err := n.dir.Apply(n.w.log[n.applied:])
-	n.w.must(err)
+	testkit.NoError(n.w.t, err)
 	n.applied = len(n.w.log)
 	return rs[len(rs)-1].Value
 }
@@ -183,19 +177,19 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 	for i := range accounts {
 		id := base + uint64(i) + 1
 		a, err := keyring.NewAccount(id)
-		w.must(err)
+		testkit.NoError(w.t, err)
 		wrapped, err := n.ring.WrapAccount(a)
-		w.must(err)
+		testkit.NoError(w.t, err)
 		keys[id] = a.Hash(keyring.KindAddress, nil)
 		h := a.Hash(keyring.KindAddress, []byte("address"))
-		w.must(n.keeper.Members.Propose(w.t.Context(), &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{
+		testkit.NoError(w.t, n.keeper.Members.Propose(w.t.Context(), &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{
 			Id: id, Group: 1, WrappedKeys: wrapped, Address: &pb.Name{Hash: h[:]}, Credential: &pb.Credential{Id: make([]byte, 16), Verifier: []byte("v")},
 		}}}))
 	}
 	domain := bytes.Repeat([]byte{7}, 16)
 	seal := func(kind keyring.Kind, object []byte) []byte {
 		b, err := n.ring.SealRoot(kind, object, []byte("plain"))
-		w.must(err)
+		testkit.NoError(w.t, err)
 		return b
 	}
 	const record = "a name that the program does not know"
@@ -207,7 +201,7 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: "other", Value: seal(keyring.KindRecord, []byte("other"))}}},
 		{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: record, Value: seal(keyring.KindRecord, []byte(record))}}},
 	} {
-		w.must(n.keeper.Members.Propose(w.t.Context(), c))
+		testkit.NoError(w.t, n.keeper.Members.Propose(w.t.Context(), c))
 	}
 	return func(n *fakeNode) {
 		w.t.Helper()
@@ -230,16 +224,16 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 			}
 		}
 		d, _, err := rd.Domain(mailstore.Hash(domain))
-		w.must(err)
+		testkit.NoError(w.t, err)
 		open(keyring.KindDomain, domain, d.Sealed)
 		tok, _, err := rd.Token([16]byte(append(bytes.Clone(token), make([]byte, 8)...)))
-		w.must(err)
+		testkit.NoError(w.t, err)
 		open(keyring.KindJoinToken, token, tok.Verifier)
 		s, _, err := rd.ClusterRecord(members.RecordCA)
-		w.must(err)
+		testkit.NoError(w.t, err)
 		open(keyring.KindCAKey, []byte(clusterID), s.Value)
 		s, _, err = rd.ClusterRecord(record)
-		w.must(err)
+		testkit.NoError(w.t, err)
 		open(keyring.KindRecord, []byte(record), s.Value)
 	}
 }
@@ -276,7 +270,7 @@ func (w *world) settle(epoch keyring.Epoch, each func()) {
 func TestRotate(t *testing.T) {
 	w := newWorld(t, 3)
 	check := w.fill(w.nodes[0], 600)
-	w.must(w.nodes[0].keeper.Step(t.Context())) // records the first key
+	testkit.NoError(t, w.nodes[0].keeper.Step(t.Context())) // records the first key
 	old := w.nodes[0].ring.Roots()[1]
 
 	// A member that is away holds it up, and is named.
@@ -289,11 +283,11 @@ func TestRotate(t *testing.T) {
 		t.Fatalf("begun twice: %d, %v", e, err)
 	}
 	for range 10 {
-		w.must(w.nodes[1].keeper.Step(t.Context()))
-		w.must(w.nodes[0].keeper.Step(t.Context()))
+		testkit.NoError(t, w.nodes[1].keeper.Step(t.Context()))
+		testkit.NoError(t, w.nodes[0].keeper.Step(t.Context()))
 	}
 	st, err := w.nodes[0].keeper.Status(t.Context())
-	w.must(err)
+	testkit.NoError(t, err)
 	if len(st.Roots) != 2 || st.Roots[0].Accounts != 600 || st.Roots[0].Others != 5 || len(st.Roots[1].Waits) != 1 || st.Roots[1].Waits[0] != "n2" {
 		t.Fatalf("status %+v", st.Roots)
 	}
@@ -322,8 +316,8 @@ func TestRotateLargeRecords(t *testing.T) {
 	for i := range 12 {
 		name := "remote/" + string(rune('a'+i))
 		sealed, err := n.ring.SealRoot(keyring.KindRecord, []byte(name), plain)
-		w.must(err)
-		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: name, Value: sealed}}}))
+		testkit.NoError(t, err)
+		testkit.NoError(t, n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: name, Value: sealed}}}))
 		names = append(names, name)
 	}
 	w.fail = func(c *pb.Command, _ bool) error {
@@ -332,15 +326,15 @@ func TestRotateLargeRecords(t *testing.T) {
 		}
 		return nil
 	}
-	w.must(n.keeper.Step(t.Context()))
+	testkit.NoError(t, n.keeper.Step(t.Context()))
 	_, err := n.keeper.Rotate(t.Context())
-	w.must(err)
+	testkit.NoError(t, err)
 	w.settle(2, nil)
 	rd := n.dir.Read()
 	defer rd.Close()
 	for _, name := range names {
 		s, _, err := rd.ClusterRecord(name)
-		w.must(err)
+		testkit.NoError(t, err)
 		if b, err := n.ring.OpenRoot(keyring.KindRecord, []byte(name), s.Value); err != nil || !bytes.Equal(b, plain) {
 			t.Errorf("%s: %d bytes, %v", name, len(b), err)
 		}
@@ -353,7 +347,7 @@ func TestRotateSurvives(t *testing.T) {
 	for k := 1; ; k++ {
 		w := newWorld(t, 3)
 		check := w.fill(w.nodes[0], 3)
-		w.must(w.nodes[0].keeper.Step(t.Context()))
+		testkit.NoError(t, w.nodes[0].keeper.Step(t.Context()))
 		asked, hit := 0, false
 		w.fail = func(*pb.Command, bool) error {
 			if asked++; asked == k {
@@ -390,12 +384,12 @@ func TestRotateSurvives(t *testing.T) {
 func TestKeyLost(t *testing.T) {
 	w := newWorld(t, 3)
 	check := w.fill(w.nodes[0], 3)
-	w.must(w.nodes[0].keeper.Step(t.Context()))
+	testkit.NoError(t, w.nodes[0].keeper.Step(t.Context()))
 	w.nodes[2].behind = false
 	_, err := w.nodes[2].keeper.Rotate(t.Context())
-	w.must(err)
+	testkit.NoError(t, err)
 	w.nodes[2].down = true
-	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, false))
+	testkit.NoError(t, w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, false))
 	w.settle(3, func() {})
 	check(w.nodes[0])
 	check(w.nodes[1])
@@ -404,7 +398,7 @@ func TestKeyLost(t *testing.T) {
 // Only members get a key, and only from a node that can confirm the membership.
 func TestGive(t *testing.T) {
 	w := newWorld(t, 3)
-	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
+	testkit.NoError(t, w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
 	if _, err := w.nodes[0].keeper.sendRootKey(t.Context(), w.nodes[2].id, 1); !errors.Is(err, cluster.ErrNotMember) {
 		t.Errorf("an evicted node is given a root key: %v", err)
 	}
@@ -419,14 +413,14 @@ func TestGive(t *testing.T) {
 func TestStolen(t *testing.T) {
 	w := newWorld(t, 3)
 	w.fill(w.nodes[0], 3)
-	w.must(w.nodes[0].keeper.Step(t.Context()))
+	testkit.NoError(t, w.nodes[0].keeper.Step(t.Context()))
 	if _, err := w.nodes[0].keeper.Rotate(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	w.must(w.nodes[2].keeper.Step(t.Context())) // it has the key that is handed out, too
+	testkit.NoError(t, w.nodes[2].keeper.Step(t.Context())) // it has the key that is handed out, too
 	thief := w.nodes[2].ring.Roots()
 	w.nodes[2].down = true
-	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
+	testkit.NoError(t, w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
 	w.settle(3, func() {})
 	for _, n := range w.nodes[:2] {
 		for e, k := range n.ring.Roots() {
@@ -435,7 +429,7 @@ func TestStolen(t *testing.T) {
 			}
 		}
 		rd := n.dir.Read()
-		w.must(rd.Accounts(func(row *directory.AccountRow) error {
+		testkit.NoError(t, rd.Accounts(func(row *directory.AccountRow) error {
 			a, err := n.ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
 			if err == nil && len(a.Epochs()) != 2 {
 				t.Errorf("account %s has keys %v", row.ID, a.Epochs())
@@ -445,6 +439,6 @@ func TestStolen(t *testing.T) {
 		if _, ok, err := rd.Token([16]byte{1, 2, 3, 4, 5, 6, 7, 0}); ok || err != nil {
 			t.Errorf("a token that the thief can use: %v", err)
 		}
-		w.must(rd.Close())
+		testkit.NoError(t, rd.Close())
 	}
 }

@@ -8,16 +8,14 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 )
 
 func newKeys(t testing.TB, id uint64) Keys {
 	a, err := keyring.NewAccount(id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return Keys{a}
 }
 
@@ -113,9 +111,7 @@ func BenchmarkSummary(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
 			o, err := k.OpenSummary(buf[:0], id, sealed)
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			buf = o.Plain
 		}
 	})
@@ -149,7 +145,7 @@ func TestIdentifier(t *testing.T) {
 func TestMetadataGolden(t *testing.T) {
 	path := filepath.Join("testdata", "metadata.golden")
 	b := append([]byte{metadataVersion, 15}, "/shared/commentsome\x00value"...)
-	text := goldentest.Read(t, path, hex.EncodeToString(b)+"\n")
+	text := testkit.ReadGolden(t, path, hex.EncodeToString(b)+"\n")
 	want, err := hex.DecodeString(strings.TrimSpace(text))
 	if err != nil || !bytes.Equal(b, want) {
 		t.Fatalf("%x, %v", want, err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -29,7 +30,7 @@ func newLargeIndex(t *testing.T) (*Index, *Indexer, *world) {
 	}
 	w := newWorld(t, 1)
 	x := openIndex(t, vfs.NewMem())
-	t.Cleanup(func() { noErr(t, x.Close()) })
+	t.Cleanup(func() { testkit.NoError(t, x.Close()) })
 	in := newIndexer(x, w)
 	for n := range 3000 {
 		l := w.put(n, []string{makeText()}, []string{makeText(), "ALL HAVE THIS"})
@@ -38,7 +39,7 @@ func newLargeIndex(t *testing.T) (*Index, *Indexer, *world) {
 		}
 		if n%1500 == 1499 {
 			in.Changed(1)
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 		}
 	}
 	return x, in, w
@@ -51,8 +52,8 @@ func countOpened(t *testing.T, x *Index, w *world, text string, messages int) (o
 	for n := range ids {
 		ids[n] = contentID(n)
 	}
-	q := must[*Query](t)(x.Search(t.Context(), w.id, w.keys, []byte(text), true))
-	for n, verdict := range must[[]Verdict](t)(q.Match(t.Context(), ids, func() { opened++ })) {
+	q := testkit.Must(x.Search(t.Context(), w.id, w.keys, []byte(text), true))
+	for n, verdict := range testkit.Must(q.Match(t.Context(), ids, func() { opened++ })) {
 		if verdict == Unknown || (verdict == Present) != w.letters[ids[n]].has(text, true) {
 			t.Fatalf("%q in message %d: verdict %d", text, n, verdict)
 		}
@@ -105,7 +106,7 @@ func TestLargeLists(t *testing.T) {
 		}
 		other.Wait()
 	}
-	noErr(t, x.Verify(t.Context(), 1, w.keys, true, w, func(what string) { t.Error(what) }))
+	testkit.NoError(t, x.Verify(t.Context(), 1, w.keys, true, w, func(what string) { t.Error(what) }))
 }
 
 // testMailbox is a mailbox in which UID n+1 has contents[n], unless the world has expunged that.
@@ -122,7 +123,7 @@ func (b *testMailbox) describeMailbox(t *testing.T) *Mailbox {
 		for n := int(after); n < len(b.contents); n++ {
 			if b.world.letters[b.contents[n]] != nil {
 				b.listed++
-				noErr(t, fn(mailstore.UID(n+1), b.contents[n]))
+				testkit.NoError(t, fn(mailstore.UID(n+1), b.contents[n]))
 			}
 		}
 		return nil
@@ -134,9 +135,9 @@ func (b *testMailbox) describeMailbox(t *testing.T) *Mailbox {
 func (b *testMailbox) narrowSearch(t *testing.T, x *Index, text string) (left int) {
 	t.Helper()
 	box := b.describeMailbox(t)
-	q := must[*Query](t)(x.Search(t.Context(), 1, b.world.keys, []byte(text), true))
+	q := testkit.Must(x.Search(t.Context(), 1, b.world.keys, []byte(text), true))
 	uids, ok, err := q.Narrow(t.Context(), box, nil)
-	noErr(t, err)
+	testkit.NoError(t, err)
 	if !ok {
 		return -1
 	}
@@ -176,20 +177,20 @@ func TestNarrow(t *testing.T) {
 	check("many new ones", "KVARNBACKEN", 4, 3+maxUnlisted)
 	check("one is not indexed", "NOWHERE", 1, 0)
 	in.Changed(1)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	check("all are indexed", "NOWHERE", 0, 0)
 
 	a := x.accounts[1]
 	a.dropDamaged(a.segs[0], errDamaged)
 	check("a segment is lost", "KVARNBACKEN", 1503, 0)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	slices.Reverse(box.contents)
 	box.validity++
 	check("other UIDs", "KVARNBACKEN", 4, len(box.contents))
 
 	w.expunge(contentID(1007))
 	in.markDirty(1, true)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if len(a.listings) != 0 {
 		t.Error("a listing still names an erased message")
 	}
@@ -205,7 +206,7 @@ func TestIndexerListsLargeMailboxes(t *testing.T) {
 	}
 	w.boxes = []*Mailbox{box.describeMailbox(t)}
 	in.markDirty(1, true)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	box.listed = 0
 	if left := box.narrowSearch(t, x, "KVARNBACKEN"); left != 2 || box.listed != 0 {
 		t.Errorf("the search left %d messages and listed %d", left, box.listed)

@@ -16,7 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -76,7 +76,7 @@ func play(t *testing.T, x *Index, w *world, rnd *rand.Rand, mayFail bool) {
 // TestCrash loses power at every operation. The recovered index is correct and is then
 // completed.
 func TestCrash(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -87,7 +87,7 @@ func TestCrash(t *testing.T) {
 			w := newWorld(t, 7)
 			x := openIndex(t, errorfs.Wrap(mem, c))
 			play(t, x, w, rand.New(rand.NewPCG(1, 2)), false)
-			noErr(t, x.Close())
+			testkit.NoError(t, x.Close())
 			if c.clone == nil {
 				if k < 100 {
 					t.Fatalf("only %d operations", k)
@@ -96,7 +96,7 @@ func TestCrash(t *testing.T) {
 			}
 			x = openIndex(t, c.clone)
 			compareAll(t, x, w, "NUMBER 1", true)
-			noErr(t, newIndexer(x, w, w.id).Round(t.Context()))
+			testkit.NoError(t, newIndexer(x, w, w.id).Round(t.Context()))
 			if n := compareAll(t, x, w, "A", false); n != len(w.letters) {
 				t.Fatalf("crash at %d: %d of %d are known", k, n, len(w.letters))
 			}
@@ -104,7 +104,7 @@ func TestCrash(t *testing.T) {
 			if s := x.Stats(); s.Dropped > 0 {
 				t.Fatalf("crash at %d: segments were not whole: %+v", k, s)
 			}
-			noErr(t, x.Close())
+			testkit.NoError(t, x.Close())
 		}
 	}
 }
@@ -115,7 +115,7 @@ func tidy(t *testing.T, fs vfs.FS, x *Index) {
 	for _, id := range x.Accounts() {
 		a := x.accounts[id]
 		names, err := fs.List(a.dir)
-		noErr(t, err)
+		testkit.NoError(t, err)
 		if len(names) != len(a.segs) {
 			t.Fatalf("%d files, %d segments: %v", len(names), len(a.segs), names)
 		}
@@ -149,19 +149,18 @@ func TestErrors(t *testing.T) {
 		done := c.n.Load() < k
 		c.k = 0 // nothing fails any more
 		in := newIndexer(x, w, w.id)
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 		if n := compareAll(t, x, w, "A", false); n != len(w.letters) {
 			t.Fatalf("failure at %d: %d of %d are known", k, n, len(w.letters))
 		}
-		noErr(t, x.Close())
-		if x, err = Open(mem, "search", Options{Text: 1, Logger: quiet()}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, x.Close())
+		x, err = Open(mem, "search", Options{Text: 1, Logger: quiet()})
+		testkit.NoError(t, err)
 		if n := compareAll(t, x, w, "A", false); n != len(w.letters) {
 			t.Fatalf("failure at %d, opened again: %d of %d are known", k, n, len(w.letters))
 		}
 		tidy(t, mem, x)
-		noErr(t, x.Close())
+		testkit.NoError(t, x.Close())
 		if done {
 			if k < 100 {
 				t.Fatalf("only %d operations", k)
@@ -178,7 +177,7 @@ func TestFullDisk(t *testing.T) {
 	w.put(1, nil, []string{"TEXT"})
 	x := openIndex(t, fs)
 	defer x.Close()
-	noErr(t, x.Want(w.id))
+	testkit.NoError(t, x.Want(w.id))
 	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, MinFree: 2 << 20})
 	if err := in.Round(t.Context()); !errors.Is(err, errFull) {
 		t.Fatal(err)
@@ -187,7 +186,7 @@ func TestFullDisk(t *testing.T) {
 		t.Fatal("it was indexed")
 	}
 	fs.free = 3 << 20
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if n := compareAll(t, x, w, "TEXT", true); n != 1 {
 		t.Fatal("it was not indexed when there was room again")
 	}
@@ -202,9 +201,9 @@ func TestErasedFromFullDisk(t *testing.T) {
 	for i := range 5 {
 		w.put(i, nil, []string{"TEXT"})
 	}
-	noErr(t, x.Want(w.id))
+	testkit.NoError(t, x.Want(w.id))
 	in := NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1, MinFree: 2 << 20})
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	fs.free = 1 << 20
 	w.expunge(contentID(1))
 	begun := time.Now()
@@ -222,7 +221,7 @@ func TestErasedFromFullDisk(t *testing.T) {
 		t.Error("the text of an expunged message is in the index")
 	}
 	fs.free = 3 << 20
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if n := compareAll(t, x, w, "TEXT", true); n != 4 {
 		t.Errorf("%d messages are known when there is room again", n)
 	}
@@ -240,13 +239,13 @@ func (f *nearlyFull) GetDiskUsage(string) (vfs.DiskUsage, error) {
 // damage flips a byte of a file.
 func damage(t *testing.T, fs vfs.FS, path string, at func(size int) int) {
 	t.Helper()
-	f := must[vfs.File](t)(fs.Open(path))
-	b := must[[]byte](t)(io.ReadAll(f))
-	noErr(t, f.Close())
+	f := testkit.Must(fs.Open(path))
+	b := testkit.Must(io.ReadAll(f))
+	testkit.NoError(t, f.Close())
 	b[at(len(b))] ^= 4
-	f = must[vfs.File](t)(fs.Create(path, category))
-	must[int](t)(f.Write(b))
-	noErr(t, f.Close())
+	f = testkit.Must(fs.Create(path, category))
+	testkit.Must(f.Write(b))
+	testkit.NoError(t, f.Close())
 }
 
 // inFirstBodyBlock is an offset in the first block of body texts, in a segment whose headers are empty.
@@ -271,10 +270,10 @@ func TestDamage(t *testing.T) {
 		for i := range 3 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT NUMBER ", i)})
 			in.Changed(1)
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 		}
 		path := x.accounts[1].path(2, segmentSuffix)
-		noErr(t, x.Close())
+		testkit.NoError(t, x.Close())
 		damage(t, fs, path, where.at)
 		x = openIndex(t, fs)
 		in = newIndexer(x, w, w.id)
@@ -286,11 +285,11 @@ func TestDamage(t *testing.T) {
 		if s := x.Stats(); s.Dropped != 1 || s.Segments != 2 {
 			t.Fatalf("%s: %+v", where.name, s)
 		}
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 		if n := compareAll(t, x, w, "T N", true); n != 3 {
 			t.Fatalf("%s: made again: %d are known", where.name, n)
 		}
-		noErr(t, x.Close())
+		testkit.NoError(t, x.Close())
 	}
 }
 
@@ -300,10 +299,10 @@ func listPlainBlocks(t *testing.T, s *segment) (blocks [][]byte) {
 	for z := range zones {
 		in := r.inZone(z)
 		for k := range in.countBlocks(partText) {
-			blocks = append(blocks, bytes.Clone(must[[]byte](t)(in.readBlock(partText, k))))
+			blocks = append(blocks, bytes.Clone(testkit.Must(in.readBlock(partText, k))))
 		}
 		for k := range in.countBlocks(partWords) {
-			blocks = append(blocks, bytes.Clone(must[[]byte](t)(in.readWords(k))))
+			blocks = append(blocks, bytes.Clone(testkit.Must(in.readWords(k))))
 		}
 	}
 	return blocks
@@ -320,24 +319,24 @@ func TestErased(t *testing.T) {
 	for i := range 40 {
 		w.put(i, nil, []string{fmt.Sprint("SECRET", i, " TEXT")})
 	}
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	for i := 10; i < 20; i++ {
 		w.expunge(contentID(i))
 	}
 	in.markDirty(1, true)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	in.markDirty(1, true)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	// Open all that is there by the account's keys, and look.
-	names := must[[]string](t)(fs.List(x.accounts[1].dir))
+	names := testkit.Must(fs.List(x.accounts[1].dir))
 	found := map[int]bool{}
 	for _, n := range names {
-		f := must[vfs.File](t)(fs.Open(fs.PathJoin(x.accounts[1].dir, n)))
-		raw := must[[]byte](t)(io.ReadAll(f))
+		f := testkit.Must(fs.Open(fs.PathJoin(x.accounts[1].dir, n)))
+		raw := testkit.Must(io.ReadAll(f))
 		if bytes.Contains(raw, []byte("SECRET")) {
 			t.Fatal("a text is on the disk as it is")
 		}
-		s := must[*segment](t)(openSegment(f, 1, w.keys, 1))
+		s := testkit.Must(openSegment(f, 1, w.keys, 1))
 		for _, b := range listPlainBlocks(t, s) {
 			for i := range 40 {
 				secret := fmt.Sprint("SECRET", i)
@@ -349,7 +348,7 @@ func TestErased(t *testing.T) {
 				t.Fatalf("message %d has an entry", i)
 			}
 		}
-		noErr(t, f.Close())
+		testkit.NoError(t, f.Close())
 	}
 	for i := range 40 {
 		if found[i] == (i >= 10 && i < 20) {
@@ -362,8 +361,8 @@ func TestErased(t *testing.T) {
 	// A sweep comes by itself.
 	w.expunge(contentID(1))
 	in.Changed(1)
-	noErr(t, in.Round(t.Context()))
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	f := askIndex(t, x, w, "SECRET1", true, contentID(1))
 	if _, known := f.Verdict(contentID(1)); known {
 		t.Error("an entry is left after the time of a sweep")
@@ -379,22 +378,22 @@ func TestRenew(t *testing.T) {
 		for i := range 5 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT ", i)})
 		}
-		noErr(t, newIndexerOf(x, w).Round(t.Context()))
+		testkit.NoError(t, newIndexerOf(x, w).Round(t.Context()))
 	}
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 	x = openIndex(t, fs)
 	defer x.Close()
 	compareAll(t, x, w, "TEXT 1", true) // opens the first
-	q := must[*Query](t)(x.Search(t.Context(), 1, w.keys, []byte("TEXT"), true))
+	q := testkit.Must(x.Search(t.Context(), 1, w.keys, []byte("TEXT"), true))
 	var asked []string
-	noErr(t, x.Renew(t.Context(), func(path string) (bool, error) {
+	testkit.NoError(t, x.Renew(t.Context(), func(path string) (bool, error) {
 		asked = append(asked, path)
 		return true, nil
 	}))
 	if len(asked) != 2 || x.Stats().Rewritten != 2 || x.Stats().Segments != 2 {
 		t.Fatalf("%v, %+v", asked, x.Stats())
 	}
-	if must[[]Verdict](t)(q.Match(t.Context(), []mailstore.ContentID{contentID(1)}, nil))[0] != Present {
+	if testkit.Must(q.Match(t.Context(), []mailstore.ContentID{contentID(1)}, nil))[0] != Present {
 		t.Error("an answer is lost")
 	}
 	for _, w := range []*world{w, w2} {
@@ -403,7 +402,7 @@ func TestRenew(t *testing.T) {
 		}
 	}
 	for _, id := range []mailstore.AccountID{1, 2} {
-		if a := x.accounts[id]; len(must[[]string](t)(fs.List(a.dir))) != 1 {
+		if a := x.accounts[id]; len(testkit.Must(fs.List(a.dir))) != 1 {
 			t.Error("files are left")
 		}
 	}
@@ -427,18 +426,18 @@ func TestSearchWhileRenewed(t *testing.T) {
 	w := newWorld(t, 1)
 	w.put(1, []string{"ONE"}, []string{"TWO"})
 	x := openIndex(t, fs)
-	noErr(t, newIndexer(x, w, w.id).Round(t.Context()))
-	noErr(t, x.Close())
+	testkit.NoError(t, newIndexer(x, w, w.id).Round(t.Context()))
+	testkit.NoError(t, x.Close())
 
 	hook := &renamed{FS: fs}
 	x = openIndex(t, hook)
 	known := 0
 	hook.before = func() { known += compareAll(t, x, w, "TWO", false) }
-	noErr(t, x.Renew(t.Context(), func(string) (bool, error) { return true, nil }))
+	testkit.NoError(t, x.Renew(t.Context(), func(string) (bool, error) { return true, nil }))
 	if known != 1 || compareAll(t, x, w, "TWO", false) != 1 {
 		t.Error("a message is not known")
 	}
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 }
 
 // TestVerify: the check finds damage, words that are not those of the texts,
@@ -451,36 +450,36 @@ func TestVerify(t *testing.T) {
 	for i := range 3 {
 		w.put(i, []string{"SUBJECT"}, []string{fmt.Sprint("TEXT NUMBER ", i)})
 		in.Changed(1)
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 	}
 	verify := func(want int, m MailAccount) {
 		t.Helper()
 		var problems []string
-		noErr(t, x.Verify(t.Context(), 1, w.keys, true, m, func(what string) { problems = append(problems, what) }))
+		testkit.NoError(t, x.Verify(t.Context(), 1, w.keys, true, m, func(what string) { problems = append(problems, what) }))
 		if len(problems) != want {
 			t.Fatalf("%q, want %d", problems, want)
 		}
 	}
 	verify(0, nil)
 	verify(0, w)
-	noErr(t, x.Verify(t.Context(), 2, w.keys, true, nil, func(what string) { t.Error(what) }))
+	testkit.NoError(t, x.Verify(t.Context(), 2, w.keys, true, nil, func(what string) { t.Error(what) }))
 	// Another text.
 	w.letters[contentID(1)].body[0] = "TEXT ALTERED"
 	verify(0, nil)
 	verify(1, w)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	verify(0, w)
 	// A block.
 	path := x.accounts[1].path(1, segmentSuffix)
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 	damage(t, fs, path, func(int) int { return 150 })
 	x = openIndex(t, fs)
 	verify(1, nil)
 	// A footer.
 	path = x.accounts[1].path(3, segmentSuffix)
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 	damage(t, fs, path, func(n int) int { return n - 20 })
 	x = openIndex(t, fs)
 	verify(1, nil)
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 }

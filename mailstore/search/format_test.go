@@ -12,7 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 )
@@ -36,12 +36,12 @@ func golden(t *testing.T, name string, got []byte) []byte {
 	t.Helper()
 	path := filepath.Join("testdata", name+".hex")
 	var want []byte
-	for line := range strings.Lines(goldentest.Read(t, path, hex.Dump(got))) {
+	for line := range strings.Lines(testkit.ReadGolden(t, path, hex.Dump(got))) {
 		if len(line) < 60 {
 			continue
 		}
 		for _, f := range strings.Fields(line[10:58]) {
-			want = append(want, must[[]byte](t)(hex.DecodeString(f))...)
+			want = append(want, testkit.Must(hex.DecodeString(f))...)
 		}
 	}
 	return want
@@ -80,7 +80,7 @@ func goldenWordList(t testing.TB) (blocks [parts][]byte) {
 		v.addDocument(nil, pace)
 	}
 	v.addDocument([]byte("BANANA SMO\u0308R"), pace)
-	noErr(t, v.encodeBlocks(pace, func(p part, plain []byte) error {
+	testkit.NoError(t, v.encodeBlocks(pace, func(p part, plain []byte) error {
 		blocks[p] = append(blocks[p], plain...)
 		return nil
 	}))
@@ -106,7 +106,7 @@ func TestGoldenPlain(t *testing.T) {
 		}
 	}
 	var f footer
-	noErr(t, f.decode(goldenFooter().encode(nil), 100, goldenEnd))
+	testkit.NoError(t, f.decode(goldenFooter().encode(nil), 100, goldenEnd))
 	if !reflect.DeepEqual(&f, goldenFooter()) {
 		t.Errorf("%+v", f)
 	}
@@ -135,7 +135,7 @@ func goldenBuilder() *builder {
 func goldenSegment(t testing.TB, raw []byte) *segment {
 	t.Helper()
 	s, err := segmentOf(raw)
-	noErr(t, err)
+	testkit.NoError(t, err)
 	return s
 }
 
@@ -143,7 +143,7 @@ func segmentOf(raw []byte) (*segment, error) { return openOther(raw, 3) }
 
 func goldenFile(t testing.TB) []byte {
 	sd := &seeds{id: [16]byte{1}, key: [32]byte{2}}
-	return must[[]byte](t)(goldenBuilder().encodeSegment(goldenKeys{}, 3, nil, sd, &pacer{ctx: t.Context()}))
+	return testkit.Must(goldenBuilder().encodeSegment(goldenKeys{}, 3, nil, sd, &pacer{ctx: t.Context()}))
 }
 
 // searchSegment returns the documents that have a text.
@@ -181,7 +181,7 @@ func TestGoldenSegment(t *testing.T) {
 		{"BFROM", false, nil}, {"ZEBRA", false, nil},
 	} {
 		got, err := searchSegment(t, s, c.needle, c.body)
-		noErr(t, err)
+		testkit.NoError(t, err)
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%q: %v, want %v", c.needle, got, c.want)
 		}
@@ -205,7 +205,7 @@ func TestEveryFlip(t *testing.T) {
 		}
 		return s.verifyWords(t.Context(), nil)
 	}
-	noErr(t, look(raw))
+	testkit.NoError(t, look(raw))
 	for i := range raw {
 		b := bytes.Clone(raw)
 		b[i] ^= 1 << (i % 8)
@@ -251,7 +251,7 @@ func FuzzFoot(f *testing.F) {
 		}
 		// Decoded input encodes to the same bytes, except for non-minimal varints.
 		var again footer
-		noErr(t, again.decode(ft.encode(nil), 100, goldenEnd))
+		testkit.NoError(t, again.decode(ft.encode(nil), 100, goldenEnd))
 		if !reflect.DeepEqual(ft, again) {
 			t.Fatalf("%+v, %+v", ft, again)
 		}
@@ -322,10 +322,10 @@ func FuzzNeedle(f *testing.F) {
 		var body int
 		b.text, body = l.text()
 		b.addDocument(l.id, 0, body)
-		s := goldenSegment(t, must[[]byte](t)(b.encodeSegment(goldenKeys{}, 3, nil, &seeds{}, &pacer{ctx: t.Context()})))
+		s := goldenSegment(t, testkit.Must(b.encodeSegment(goldenKeys{}, 3, nil, &seeds{}, &pacer{ctx: t.Context()})))
 		for _, inBody := range []bool{false, true} {
 			hits, err := searchSegment(t, s, needle, inBody)
-			noErr(t, err)
+			testkit.NoError(t, err)
 			if (len(hits) == 1) != l.has(needle, inBody) {
 				t.Fatalf("%q in %q, %q: %v", needle, l.head, l.body, hits)
 			}

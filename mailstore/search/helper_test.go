@@ -16,26 +16,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 )
-
-func must[T any](t testing.TB) func(T, error) T {
-	return func(v T, err error) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
-func noErr(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // letter is a message of the world.
 type letter struct {
@@ -76,7 +60,7 @@ type world struct {
 }
 
 func newWorld(t testing.TB, id mailstore.AccountID) *world {
-	return &world{id: id, keys: must[*keyring.Account](t)(keyring.NewAccount(uint64(id))), letters: map[mailstore.ContentID]*letter{}}
+	return &world{id: id, keys: testkit.Must(keyring.NewAccount(uint64(id))), letters: map[mailstore.ContentID]*letter{}}
 }
 
 func (w *world) Account(_ context.Context, id mailstore.AccountID) (MailAccount, error) {
@@ -180,7 +164,7 @@ func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)
 
 func openIndex(t testing.TB, fs vfs.FS) *Index {
 	t.Helper()
-	return must[*Index](t)(Open(fs, "search", Options{Text: 1, Logger: quiet()}))
+	return testkit.Must(Open(fs, "search", Options{Text: 1, Logger: quiet()}))
 }
 
 // newIndexer returns an indexer for accounts that are searched: 1 if none are named.
@@ -204,13 +188,13 @@ func (a answers) Verdict(id mailstore.ContentID) (hit, known bool) {
 // askIndex returns the verdicts on all letters of a world, and on some further contents.
 func askIndex(t testing.TB, x *Index, w *world, needle string, inBody bool, more ...mailstore.ContentID) answers {
 	t.Helper()
-	q := must[*Query](t)(x.Search(t.Context(), w.id, w.keys, []byte(needle), inBody))
+	q := testkit.Must(x.Search(t.Context(), w.id, w.keys, []byte(needle), inBody))
 	if q == nil {
 		return nil
 	}
 	ids := slices.AppendSeq(more, maps.Keys(w.letters))
 	found := answers{}
-	for i, verdict := range must[[]Verdict](t)(q.Match(t.Context(), ids, nil)) {
+	for i, verdict := range testkit.Must(q.Match(t.Context(), ids, nil)) {
 		found[ids[i]] = verdict
 	}
 	return found

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -85,7 +86,7 @@ func TestNodesAgree(t *testing.T) {
 			}
 		}
 		if step == 6 {
-			noErr(t, odd.index.Close())
+			testkit.NoError(t, odd.index.Close())
 			odd.fs = vfs.NewMem()
 			odd.open(t)
 		}
@@ -94,7 +95,7 @@ func TestNodesAgree(t *testing.T) {
 				continue
 			}
 			r.in.ChangedAll()
-			noErr(t, r.in.Round(t.Context()))
+			testkit.NoError(t, r.in.Round(t.Context()))
 		}
 		for range 25 {
 			needle, inBody := randomNeedle(rnd, main), rnd.IntN(2) == 0
@@ -127,6 +128,6 @@ func TestNodesAgree(t *testing.T) {
 		if s := r.index.Stats(); s.Indexed == 0 {
 			t.Error("a node has indexed nothing")
 		}
-		noErr(t, r.index.Close())
+		testkit.NoError(t, r.index.Close())
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -55,10 +56,10 @@ func TestYield(t *testing.T) {
 			in.o.Yield = func(ctx context.Context, worked time.Duration) {
 				total += worked
 				// This takes every lock of the account.
-				noErr(t, x.Renew(ctx, func(string) (bool, error) { return true, nil }))
+				testkit.NoError(t, x.Renew(ctx, func(string) (bool, error) { return true, nil }))
 				time.Sleep(workSlice)
 			}
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 			if want := 2*delay + 20*perMessage; total != want {
 				t.Errorf("offloaded %t: reported %v of work, want %v", offloaded, total, want)
 			}
@@ -74,14 +75,14 @@ func TestOverdueSweepDoesNotYield(t *testing.T) {
 			defer x.Close()
 			in := newIndexer(x, w)
 			in.SetSweep(time.Hour)
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 			w.expunge(contentID(1))
 			in.Changed(1)
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 			time.Sleep(age)
 			yielded := false
 			in.o.Yield = func(context.Context, time.Duration) { yielded = true }
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 			if yielded != want || x.Stats().Rewritten != 1 {
 				t.Errorf("compared %v ago: yielded %t, %+v", age, yielded, x.Stats())
 			}
@@ -104,26 +105,26 @@ func TestTurns(t *testing.T) {
 		x := openIndex(t, vfs.NewMem())
 		defer x.Close()
 		in := newIndexer(x, all, 1)
-		noErr(t, in.Round(t.Context()))
-		noErr(t, x.Want(2))
-		noErr(t, x.Want(3))
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
+		testkit.NoError(t, x.Want(2))
+		testkit.NoError(t, x.Want(3))
+		testkit.NoError(t, in.Round(t.Context()))
 
 		small.expunge(contentID(1))
 		small.put(5, nil, []string{"TEXT"})
 		in.markDirty(1, true)
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 		if _, known := askIndex(t, x, small.world, "TEXT", true, contentID(1)).Verdict(contentID(1)); known {
 			t.Error("erasure waits for the large accounts")
 		}
-		noErr(t, in.Round(t.Context()))
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 		reads := []int{small.reads, all[1].reads, all[2].reads}
 		if want := []int{6, 22, 22}; !slices.Equal(reads, want) {
 			t.Errorf("after two turns each, the accounts had %v reads, want %v", reads, want)
 		}
 		for len(in.queue) > 0 {
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 		}
 		for _, w := range all[1:] {
 			if n := compareAll(t, x, w.world, "TEXT", true); n != 100 || w.reads != 100 {
@@ -145,7 +146,7 @@ func TestUnreadableDoNotBlock(t *testing.T) {
 		in := newIndexer(x, w)
 		runRounds := func() (known int) {
 			for range 4 {
-				noErr(t, in.Round(t.Context()))
+				testkit.NoError(t, in.Round(t.Context()))
 			}
 			return compareAll(t, x, w.world, "TEXT", true)
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -41,9 +42,9 @@ func TestPanicLeavesMessageToBeRead(t *testing.T) {
 		x := openIndex(t, vfs.NewMem())
 		in := newIndexer(x, p)
 		for range 3 {
-			noErr(t, x.Want(1))
+			testkit.NoError(t, x.Want(1))
 			in.Changed(1)
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 		}
 		// compareAll fails if the index denies that a message has the needle.
 		known, want := compareAll(t, x, w, "needle", true), 4

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/cryptfs"
 )
 
@@ -28,16 +29,16 @@ func TestSealedFileDamaged(t *testing.T) {
 			for _, text := range []string{"ONE TEXT", "ANOTHER TEXT"} {
 				w.put(len(w.letters), nil, []string{text})
 				in.Changed(1)
-				noErr(t, in.Round(t.Context()))
+				testkit.NoError(t, in.Round(t.Context()))
 			}
 			path := x.accounts[1].path(1, segmentSuffix)
-			noErr(t, x.Close())
+			testkit.NoError(t, x.Close())
 			damage(t, under, path, func(int) int { return at })
 
 			x = openIndex(t, fs)
 			in = newIndexer(x, w)
 			if renew {
-				noErr(t, x.Renew(t.Context(), func(path string) (bool, error) {
+				testkit.NoError(t, x.Renew(t.Context(), func(path string) (bool, error) {
 					_, ok, err := cryptfs.Epoch(under, path)
 					return ok, err
 				}))
@@ -45,11 +46,11 @@ func TestSealedFileDamaged(t *testing.T) {
 			if n := compareAll(t, x, w, "TEXT", true); n != 1 {
 				t.Errorf("%d are known", n)
 			}
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 			if n := compareAll(t, x, w, "TEXT", true); n != 2 {
 				t.Errorf("made again: %d are known", n)
 			}
-			noErr(t, x.Close())
+			testkit.NoError(t, x.Close())
 		}
 	}
 }

@@ -12,14 +12,14 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
 // TestTwin holds the index against reading all texts, through deliveries,
 // expunges, merges, restarts and bodies that come late.
 func TestTwin(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for seed := range uint64(6) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		fs := vfs.NewMem()
@@ -43,7 +43,7 @@ func TestTwin(t *testing.T) {
 			if rnd.IntN(4) == 0 {
 				in.markDirty(w.id, true)
 			}
-			noErr(t, in.Round(t.Context()))
+			testkit.NoError(t, in.Round(t.Context()))
 			want := 0
 			for _, l := range w.letters {
 				if !l.long && !l.late {
@@ -57,10 +57,10 @@ func TestTwin(t *testing.T) {
 				}
 			}
 			if rnd.IntN(5) == 0 {
-				noErr(t, x.Close())
+				testkit.NoError(t, x.Close())
 				x = openIndex(t, fs)
 				in = newIndexer(x, w, w.id)
-				noErr(t, in.Round(t.Context()))
+				testkit.NoError(t, in.Round(t.Context()))
 				if got := compareAll(t, x, w, "A", false); got != want {
 					t.Fatalf("after a restart %d are known, want %d", got, want)
 				}
@@ -69,7 +69,7 @@ func TestTwin(t *testing.T) {
 		if s := x.Stats(); s.Dropped != 0 || s.Failed != 0 {
 			t.Fatalf("%+v", s)
 		}
-		noErr(t, x.Close())
+		testkit.NoError(t, x.Close())
 	}
 }
 
@@ -154,9 +154,9 @@ func TestSearchStops(t *testing.T) {
 	}
 	x := openIndex(t, vfs.NewMem())
 	defer x.Close()
-	noErr(t, newIndexer(x, w).Round(t.Context()))
+	testkit.NoError(t, newIndexer(x, w).Round(t.Context()))
 	ctx, cancel := context.WithCancel(t.Context())
-	q := must[*Query](t)(x.Search(ctx, 1, w.keys, []byte("TEXT"), false))
+	q := testkit.Must(x.Search(ctx, 1, w.keys, []byte("TEXT"), false))
 	if _, err := q.Match(ctx, []mailstore.ContentID{contentID(1)}, cancel); !errors.Is(err, context.Canceled) {
 		t.Errorf("goes on for a client that is gone: %v", err)
 	}
@@ -173,21 +173,21 @@ func TestWanted(t *testing.T) {
 	countKnown := func() int {
 		t.Helper()
 		in.Changed(w.id)
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 		return compareAll(t, x, w, "TEXT", true)
 	}
 	w.put(1, nil, []string{"TEXT"})
 	if countKnown()+countKnown() != 0 || w.reads != 0 {
 		t.Fatal("it is indexed for nobody")
 	}
-	noErr(t, x.Want(w.id))
+	testkit.NoError(t, x.Want(w.id))
 	if countKnown() != 1 || w.reads != 1 {
 		t.Fatal("it is not indexed")
 	}
-	if q := must[*Query](t)(x.Search(t.Context(), 2, w.keys, []byte("TEXT"), false)); q != nil {
+	if q := testkit.Must(x.Search(t.Context(), 2, w.keys, []byte("TEXT"), false)); q != nil {
 		t.Error("another account has an index")
 	}
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 	x = openIndex(t, fs)
 	defer x.Close()
 	in = NewIndexer(x, w, IndexerOptions{Batch: 1, Sweep: 1})
@@ -202,18 +202,18 @@ func TestWaiting(t *testing.T) {
 	w := newWorld(t, 1)
 	x := openIndex(t, vfs.NewMem())
 	defer x.Close()
-	noErr(t, x.Want(w.id))
+	testkit.NoError(t, x.Want(w.id))
 	in := NewIndexer(x, w, IndexerOptions{Batch: 10, Sweep: 1})
 	for i := range 9 {
 		w.put(i, nil, []string{"TEXT"})
 	}
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if s := x.Stats(); s.Behind != 9 || s.Segments != 0 || w.reads != 0 {
 		t.Fatalf("%+v, %d texts read", s, w.reads)
 	}
 	w.put(9, nil, []string{"TEXT"})
 	in.Changed(1)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if s := x.Stats(); s.Behind != 0 || s.Segments != 1 || s.Indexed != 10 {
 		t.Fatalf("%+v", s)
 	}
@@ -223,7 +223,7 @@ func TestWaiting(t *testing.T) {
 		l.modseq = w.modseq
 	}
 	in.Changed(1)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if w.reads != 10 {
 		t.Fatalf("%d texts read", w.reads)
 	}
@@ -241,7 +241,7 @@ func TestListsOnce(t *testing.T) {
 	for n := range 4 {
 		w.put(n, []string{"OLD"}, nil)
 	}
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	w.put(4, []string{"LOST"}, nil).late = true
 	in = newIndexer(x, w) // after a restart
 	in.o.Batch, w.whole = 4, 0
@@ -249,7 +249,7 @@ func TestListsOnce(t *testing.T) {
 	for n := 5; n < 20; n++ {
 		w.put(n, []string{"NEW"}, nil)
 		in.Changed(1)
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 	}
 	if w.whole != 1 {
 		t.Errorf("all messages were listed %d times", w.whole)
@@ -268,7 +268,7 @@ func TestMerges(t *testing.T) {
 	for i := range 100 {
 		w.put(i, nil, []string{fmt.Sprint("TEXT ", i)})
 		in.Changed(1)
-		noErr(t, in.Round(t.Context()))
+		testkit.NoError(t, in.Round(t.Context()))
 	}
 	if s := x.Stats(); s.Segments > fan || s.Merged == 0 {
 		t.Fatalf("%+v", s)
@@ -289,21 +289,21 @@ func TestClosedAccount(t *testing.T) {
 	w.put(1, nil, []string{"TEXT"})
 	x := openIndex(t, fs)
 	in := newIndexer(x, w)
-	noErr(t, in.Round(t.Context()))
-	if len(must[[]string](t)(fs.List("search"))) != 1 {
+	testkit.NoError(t, in.Round(t.Context()))
+	if len(testkit.Must(fs.List("search"))) != 1 {
 		t.Fatal("nothing was written")
 	}
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 	w.closed = true
 	x = openIndex(t, fs)
-	noErr(t, newIndexer(x, w).Round(t.Context()))
-	if left := must[[]string](t)(fs.List("search")); len(left) != 0 {
+	testkit.NoError(t, newIndexer(x, w).Round(t.Context()))
+	if left := testkit.Must(fs.List("search")); len(left) != 0 {
 		t.Fatal(left)
 	}
 	if s := x.Stats(); s.Segments != 0 || s.Bytes != 0 {
 		t.Fatalf("%+v", s)
 	}
-	noErr(t, x.Close())
+	testkit.NoError(t, x.Close())
 }
 
 // An account is closed in its mail group before its keys are destroyed. That is no failure, which
@@ -314,11 +314,11 @@ func TestClosingAccount(t *testing.T) {
 	x := openIndex(t, vfs.NewMem())
 	defer x.Close()
 	in := newIndexer(x, w)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 
 	w.closing = true
 	in.Changed(w.id)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if s := x.Stats(); s.Segments != 0 || len(x.Accounts()) != 0 {
 		t.Errorf("the index stays: %+v", s)
 	}
@@ -332,15 +332,15 @@ func TestLockedAfterLastChange(t *testing.T) {
 	x := openIndex(t, vfs.NewMem())
 	defer x.Close()
 	in := newIndexer(x, w)
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	w.whole = 0
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if s := x.Stats(); s.Segments != 1 || w.whole != 0 {
 		t.Fatalf("%+v; an unchanged account was listed %d times", s, w.whole)
 	}
 
 	w.closed = true
-	noErr(t, in.Round(t.Context()))
+	testkit.NoError(t, in.Round(t.Context()))
 	if s := x.Stats(); s.Segments != 0 || len(x.Accounts()) != 0 {
 		t.Errorf("the index stays: %+v", s)
 	}
@@ -349,7 +349,7 @@ func TestLockedAfterLastChange(t *testing.T) {
 // TestShutsLRU: the least recently used account is closed and can be reopened.
 func TestShutsLRU(t *testing.T) {
 	fs := vfs.NewMem()
-	x := must[*Index](t)(Open(fs, "search", Options{Text: 1, Documents: 30, Logger: quiet()}))
+	x := testkit.Must(Open(fs, "search", Options{Text: 1, Documents: 30, Logger: quiet()}))
 	defer x.Close()
 	var worlds []*world
 	for id := range 10 {
@@ -357,7 +357,7 @@ func TestShutsLRU(t *testing.T) {
 		for i := range 10 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT ", id)})
 		}
-		noErr(t, newIndexerOf(x, w).Round(t.Context()))
+		testkit.NoError(t, newIndexerOf(x, w).Round(t.Context()))
 		worlds = append(worlds, w)
 	}
 	for range 3 {

@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/seal"
 )
@@ -46,25 +47,21 @@ func newLab(t *testing.T) *lab {
 	dir := t.TempDir()
 	key := filepath.Join(dir, "key")
 	var err error
-	if err = keyring.CreateFileKey(key); err != nil {
-		t.Fatal(err)
-	}
-	if l.ring, err = keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key}); err != nil {
-		t.Fatal(err)
-	}
+	err = keyring.CreateFileKey(key)
+	testkit.NoError(t, err)
+	l.ring, err = keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key})
+	testkit.NoError(t, err)
 	t.Cleanup(l.ring.Close)
-	if _, err = l.ring.NewRoot(); err != nil {
-		t.Fatal(err)
-	}
+	_, err = l.ring.NewRoot()
+	testkit.NoError(t, err)
 	warm(t)
 	// raft.db lies in memory where the machine has such a place.
 	base := ""
 	if info, err := os.Stat("/dev/shm"); err == nil && info.IsDir() {
 		base = "/dev/shm"
 	}
-	if l.dir, err = os.MkdirTemp(base, "altmail-sim-"); err != nil {
-		t.Fatal(err)
-	}
+	l.dir, err = os.MkdirTemp(base, "altmail-sim-")
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := os.RemoveAll(l.dir); err != nil {
 			t.Error(err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -101,9 +102,7 @@ func (r *rig) acl(box mailstore.MailboxID) string {
 	var out []string
 	r.read(func(rd *Reader) {
 		rows, err := rd.ACL(alice, box)
-		if err != nil {
-			r.tb.Fatal(err)
-		}
+		testkit.NoError(r.tb, err)
 		for i := range rows {
 			got, err := rd.Rights(alice, box, rows[i].Hash)
 			if err != nil || got != rows[i].Rights {
@@ -119,7 +118,7 @@ func TestACL(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	var events []mailstore.Event
 	r.m.OnEvents = func(evs []mailstore.Event) { events = append(events, evs...) }
-	r.must(openAccount(alice, "a", "a/b"))
+	r.applyOK(openAccount(alice, "a", "a/b"))
 	wants := func(box mailstore.MailboxID, want string) {
 		t.Helper()
 		if got := r.acl(box); got != want {
@@ -127,20 +126,20 @@ func TestACL(t *testing.T) {
 		}
 	}
 	events = nil
-	r.must(setACL(alice, 2, "u", pb.SetACL_SET, 3))
+	r.applyOK(setACL(alice, 2, "u", pb.SetACL_SET, 3))
 	if !slices.ContainsFunc(events, func(e mailstore.Event) bool { return e.Mailbox == 2 && e.ModSeq == 2 }) {
 		t.Errorf("%+v", events)
 	}
-	r.must(setACL(alice, 2, "u", pb.SetACL_ADD, 4))
-	r.must(setACL(alice, 2, "v", pb.SetACL_SET, 1))
+	r.applyOK(setACL(alice, 2, "u", pb.SetACL_ADD, 4))
+	r.applyOK(setACL(alice, 2, "v", pb.SetACL_SET, 1))
 	wants(2, "u:7 v:1")
 	before := r.acct(alice).ModSeq
-	r.must(setACL(alice, 2, "u", pb.SetACL_ADD, 1)) // has it already
-	r.must(setACL(alice, 2, "w", pb.SetACL_REMOVE, 1))
+	r.applyOK(setACL(alice, 2, "u", pb.SetACL_ADD, 1)) // has it already
+	r.applyOK(setACL(alice, 2, "w", pb.SetACL_REMOVE, 1))
 	if now := r.acct(alice).ModSeq; now != before {
 		t.Errorf("nothing changed, and the modification sequence went from %d to %d", before, now)
 	}
-	r.must(setACL(alice, 2, "v", pb.SetACL_REMOVE, 3)) // nothing is left
+	r.applyOK(setACL(alice, 2, "v", pb.SetACL_REMOVE, 3)) // nothing is left
 	wants(2, "u:7")
 	r.wants(pb.Code_NO_MAILBOX, setACL(alice, 9, "u", pb.SetACL_SET, 1))
 	r.wants(pb.Code_NO_ACCOUNT, setACL(77, 1, "u", pb.SetACL_SET, 1))
@@ -150,8 +149,8 @@ func TestACL(t *testing.T) {
 	do := func() *pb.Command {
 		return as("u", store(alice, 2, uids(1, 9), pb.StoreFlags_ADD, mailstore.FlagSeen), 2, mailstore.RightSeen)
 	}
-	r.must(do())
-	r.must(setACL(alice, 2, "u", pb.SetACL_REMOVE, mailstore.RightSeen))
+	r.applyOK(do())
+	r.applyOK(setACL(alice, 2, "u", pb.SetACL_REMOVE, mailstore.RightSeen))
 	r.wants(pb.Code_NOT_PERMITTED, do())
 	r.wants(pb.Code_NOT_PERMITTED, as("v", expunge(alice, 2, uids(1, 9), false), 2, mailstore.RightLookup))
 	r.wants(pb.Code_NOT_PERMITTED, as("u", copyTo(alice, 2, uids(1, 9), 3, false), 3, mailstore.RightLookup))
@@ -161,47 +160,47 @@ func TestACL(t *testing.T) {
 	create := func(name string, from uint32) *pb.Command {
 		return &pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: uint64(alice), Name: statetest.Name(name), Inherit: from}}}
 	}
-	made := mailstore.MailboxID(r.must(create("a/new", 2)).Mailbox)
+	made := mailstore.MailboxID(r.applyOK(create("a/new", 2)).Mailbox)
 	wants(made, "u:3")
-	wants(mailstore.MailboxID(r.must(create("plain", 0)).Mailbox), "")
-	wants(mailstore.MailboxID(r.must(create("of none", 99)).Mailbox), "")
+	wants(mailstore.MailboxID(r.applyOK(create("plain", 0)).Mailbox), "")
+	wants(mailstore.MailboxID(r.applyOK(create("of none", 99)).Mailbox), "")
 	r.check()
 
 	// In every mailbox at once, also in a frozen account.
-	r.must(setACL(alice, made, "v", pb.SetACL_SET, 1))
-	r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(true)}}})
+	r.applyOK(setACL(alice, made, "v", pb.SetACL_SET, 1))
+	r.applyOK(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(true)}}})
 	r.wants(pb.Code_NOT_PERMITTED, setACL(alice, 2, "v", pb.SetACL_SET, 1))
-	r.must(setACL(alice, 0, "u", pb.SetACL_SET, 0))
-	r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(false)}}})
+	r.applyOK(setACL(alice, 0, "u", pb.SetACL_SET, 0))
+	r.applyOK(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(false)}}})
 	wants(2, "")
 	wants(made, "v:1")
 	r.check()
 
 	// With the mailbox goes its list.
-	r.must(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(alice), Mailbox: uint32(made)}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(alice), Mailbox: uint32(made)}}})
 	wants(made, "")
 	r.check()
 
 	// One identifier too many.
 	for n := range MaxACLPerBox {
-		r.must(setACL(alice, 2, fmt.Sprint("n", n), pb.SetACL_SET, 1))
+		r.applyOK(setACL(alice, 2, fmt.Sprint("n", n), pb.SetACL_SET, 1))
 	}
 	r.wants(pb.Code_LIMIT, setACL(alice, 2, "more", pb.SetACL_SET, 1))
-	r.must(setACL(alice, 2, "n7", pb.SetACL_SET, 2))
+	r.applyOK(setACL(alice, 2, "n7", pb.SetACL_SET, 2))
 	// And a mailbox too many for the account.
 	for n := 2; n <= MaxACL/MaxACLPerBox; n++ {
-		r.must(create(fmt.Sprint("box", n), 2))
+		r.applyOK(create(fmt.Sprint("box", n), 2))
 	}
 	r.wants(pb.Code_LIMIT, create("one more", 2))
 	r.wants(pb.Code_LIMIT, setACL(alice, 1, "u", pb.SetACL_SET, 1))
 	r.check()
 
 	// With the account the rest.
-	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
 	r.wants(pb.Code_GONE, setACL(alice, 1, "u", pb.SetACL_SET, 1))
 	r.wants(pb.Code_GONE, setACL(alice, 0, "u", pb.SetACL_SET, 0))
 	for more := true; more; {
-		more = r.must(&pb.Command{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 10_000}}}).More
+		more = r.applyOK(&pb.Command{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 10_000}}}).More
 	}
 	r.read(func(rd *Reader) {
 		if err := rd.Granted(alice, func(mailstore.MailboxID, mailstore.Hash) error { return fmt.Errorf("an entry is left") }); err != nil {
@@ -213,13 +212,13 @@ func TestACL(t *testing.T) {
 // Flags that may not be changed stay, those that may not be copied are lost.
 func TestKeptFlags(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice, "a"))
+	r.applyOK(openAccount(alice, "a"))
 	p := placed(1, 10)
 	p.Flags, p.Keywords = uint32(mailstore.FlagSeen|mailstore.FlagDeleted|mailstore.FlagDraft), kw("x")
-	r.must(appendTo(alice, 2, p))
+	r.applyOK(appendTo(alice, 2, p))
 	c := store(alice, 2, uids(1, 1), pb.StoreFlags_SET, mailstore.FlagFlagged, kw("y")...)
 	c.GetStoreFlags().Keep, c.GetStoreFlags().KeepKeywords = uint32(mailstore.FlagSeen|mailstore.FlagDeleted), true
-	r.must(c)
+	r.applyOK(c)
 	if got := fmt.Sprint(r.list(alice, 2)); got != "[1 f0d k[0]]" {
 		t.Error(got)
 	}
@@ -228,7 +227,7 @@ func TestKeptFlags(t *testing.T) {
 	}
 	c = copyTo(alice, 2, uids(1, 1), 1, false)
 	c.GetCopy().Drop, c.GetCopy().DropKeywords = uint32(mailstore.FlagSeen), true
-	r.must(c)
+	r.applyOK(c)
 	if got := fmt.Sprint(r.list(alice, 1)); got != "[1 f0c k[]]" {
 		t.Error(got)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -18,7 +19,7 @@ func benchBox(b *testing.B, n int) *rig { return benchBoxIn(b, n, vfs.NewMem(), 
 func benchBoxIn(b *testing.B, n int, fs vfs.FS, dir string) *rig {
 	b.Helper()
 	r := newRigIn(b, fs, dir)
-	r.must(openAccount(alice, "a"))
+	r.applyOK(openAccount(alice, "a"))
 	var es []cluster.Entry
 	for i := range n {
 		p := placed(uint64(i+1), 7000, fmt.Sprint(i))
@@ -31,9 +32,7 @@ func benchBoxIn(b *testing.B, n int, fs vfs.FS, dir string) *rig {
 	if len(es) > 0 {
 		r.apply(es...)
 	}
-	if err := machine.Pebble(r.db).Flush(); err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, machine.Pebble(r.db).Flush())
 	return r
 }
 

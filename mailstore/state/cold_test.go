@@ -6,6 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -20,13 +21,9 @@ func BenchmarkMessagesCold(b *testing.B) {
 	var took time.Duration
 	for b.Loop() {
 		db, err := machine.Open(fs, dir, testOptions(b))
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 		m, err := Open(db, 1)
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 		begun := time.Now()
 		rd := m.Read()
 		n := 0
@@ -35,12 +32,8 @@ func BenchmarkMessagesCold(b *testing.B) {
 		}
 		took += time.Since(begun)
 		rd.Close()
-		if err := m.Close(); err != nil {
-			b.Fatal(err)
-		}
-		if err := db.Close(); err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, m.Close())
+		testkit.NoError(b, db.Close())
 	}
 	b.ReportMetric(float64(took.Nanoseconds())/float64(b.N)/benchMessages, "ns/message")
 	b.ReportMetric(float64(size)/benchMessages, "disk-B/message")

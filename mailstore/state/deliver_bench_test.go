@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -29,7 +30,7 @@ type mailman struct {
 func newMailman(r *rig, accts int) *mailman {
 	d := &mailman{r: r, accts: accts, noise: rand.NewChaCha8([32]byte{1})}
 	for a := range accts {
-		r.must(openAccount(mailstore.AccountID(a+1), "Lists"))
+		r.applyOK(openAccount(mailstore.AccountID(a+1), "Lists"))
 	}
 	return d
 }
@@ -78,9 +79,7 @@ func (d *mailman) entries(n int) []cluster.Entry {
 // processes.
 func processTime(tb testing.TB) int64 {
 	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		tb.Fatal(err)
-	}
+	testkit.NoError(tb, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return u.Utime.Nano() + u.Stime.Nano()
 }
 
@@ -124,9 +123,7 @@ func TestStateSize(t *testing.T) {
 	for range n / 64 {
 		d.r.apply(d.entries(64)...)
 	}
-	if err := d.r.db.Compact(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, d.r.db.Compact(t.Context()))
 	size := machine.Pebble(d.r.db).Metrics().Total().TablesSize
 	t.Logf("%d bytes a delivery", size/n)
 	if size/n > 1100 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -18,24 +19,20 @@ import (
 func TestErased(t *testing.T) {
 	fs := vfs.NewMem()
 	r := newRig(t, fs)
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	canary := []byte("a wrapped key that must go ")
 	for i := range 40 {
 		p := placed(uint64(i+1), 10, fmt.Sprint(i))
 		p.Content.WrappedKey = append(canary, byte('a'+i%2))
 		p.Content.Summary = bytes.Repeat([]byte{byte(i), 7}, 400)
-		r.must(deliver(alice, "", p))
+		r.applyOK(deliver(alice, "", p))
 		if i%10 == 9 { // several logs and tables
-			if err := machine.Pebble(r.db).Flush(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, machine.Pebble(r.db).Flush())
 		}
 	}
 	find := func(what []byte) (in []string) {
 		names, err := fs.List("state")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, n := range names {
 			path := fs.PathJoin("state", n)
 			info, err := fs.Stat(path)
@@ -61,11 +58,9 @@ func TestErased(t *testing.T) {
 		t.Fatal("the canary is not found while it is there: the test sees nothing")
 	}
 	for u := uint32(1); u <= 40; u += 2 { // those ending in a
-		r.must(expunge(alice, Inbox, uids(u, u), true))
+		r.applyOK(expunge(alice, Inbox, uids(u, u), true))
 	}
-	if err := r.db.Compact(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.db.Compact(t.Context()))
 	// Pebble removes files behind our back, at its own pace.
 	deadline := time.Now().Add(10 * time.Second)
 	for len(find(append(canary, 'a'))) > 0 {

@@ -17,9 +17,9 @@ import (
 // mailbox are those of its rows, and moved messages are in one place.
 func TestReadersUnderApply(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice, "a"))
+	r.applyOK(openAccount(alice, "a"))
 	for i := range 50 {
-		r.must(deliver(alice, "", placed(uint64(i+1), 10)))
+		r.applyOK(deliver(alice, "", placed(uint64(i+1), 10)))
 	}
 	var es []cluster.Entry
 	from, to := Inbox, mailstore.MailboxID(2)

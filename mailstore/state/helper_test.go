@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -40,13 +41,9 @@ func newRig(tb testing.TB, fs vfs.FS) *rig { return newRigIn(tb, fs, "state") }
 func newRigIn(tb testing.TB, fs vfs.FS, dir string) *rig {
 	tb.Helper()
 	db, err := machine.Open(fs, dir, testOptions(tb))
-	if err != nil {
-		tb.Fatal(err)
-	}
+	testkit.NoError(tb, err)
 	m, err := Open(db, 1)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	testkit.NoError(tb, err)
 	r := &rig{tb: tb, db: db, m: m, now: max(statetest.StartTime, m.Time())}
 	r.index, _ = m.Applied()
 	tb.Cleanup(r.close)
@@ -105,9 +102,7 @@ func (r *rig) result(v cluster.Result) *pb.Result {
 		r.tb.Fatal("entry was skipped")
 	}
 	res, err := command.DecodeResult(v.Value)
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, err)
 	return res
 }
 
@@ -116,7 +111,7 @@ func (r *rig) do(c *pb.Command) *pb.Result {
 	return r.result(r.apply(r.entry(c))[0])
 }
 
-func (r *rig) must(c *pb.Command) *pb.Result {
+func (r *rig) applyOK(c *pb.Command) *pb.Result {
 	r.tb.Helper()
 	return r.wants(pb.Code_OK, c)
 }
@@ -135,9 +130,7 @@ func (r *rig) read(fn func(*Reader)) {
 	r.tb.Helper()
 	rd := r.m.Read()
 	fn(rd)
-	if err := rd.Close(); err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, rd.Close())
 }
 
 func (r *rig) box(a mailstore.AccountID, id mailstore.MailboxID) (row MailboxRow) {
@@ -168,12 +161,10 @@ func (r *rig) acct(a mailstore.AccountID) (row AccountRow) {
 func (r *rig) list(a mailstore.AccountID, id mailstore.MailboxID) (out []string) {
 	r.tb.Helper()
 	r.read(func(rd *Reader) {
-		if err := rd.Messages(a, id, []mailstore.Range{{First: 1, Last: maxUID}}, func(m *MessageRow) error {
+		testkit.NoError(r.tb, rd.Messages(a, id, []mailstore.Range{{First: 1, Last: maxUID}}, func(m *MessageRow) error {
 			out = append(out, fmt.Sprintf("%d f%02x k%v", m.UID, m.Flags, m.Keywords))
 			return nil
-		}); err != nil {
-			r.tb.Fatal(err)
-		}
+		}))
 	})
 	return out
 }

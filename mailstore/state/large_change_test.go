@@ -15,12 +15,12 @@ import (
 func TestModSeqIndex(t *testing.T) {
 	for _, together := range []bool{false, true} {
 		r := newRig(t, vfs.NewMem())
-		r.must(openAccount(alice))
+		r.applyOK(openAccount(alice))
 		var messages []*pb.Placed
 		for n := range uint64(200) {
 			messages = append(messages, placed(n+1, 100))
 		}
-		since := mailstore.ModSeq(r.must(appendTo(alice, Inbox, messages...)).Modseq)
+		since := mailstore.ModSeq(r.applyOK(appendTo(alice, Inbox, messages...)).Modseq)
 		var entries []cluster.Entry
 		for _, c := range []*pb.Command{
 			store(alice, Inbox, uids(60, 130, 191, 192), pb.StoreFlags_ADD, mailstore.FlagSeen),
@@ -30,7 +30,7 @@ func TestModSeqIndex(t *testing.T) {
 			if together {
 				entries = append(entries, r.entry(c))
 			} else {
-				r.must(c)
+				r.applyOK(c)
 			}
 		}
 		r.apply(entries...)
@@ -54,7 +54,7 @@ func TestModSeqIndex(t *testing.T) {
 // A command takes effect only if the operation that it follows has succeeded.
 func TestAfter(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	follow := func(before cluster.Entry) cluster.Entry {
 		c := store(alice, Inbox, uids(1, 1), pb.StoreFlags_ADD, mailstore.FlagSeen)
 		c.After = before.Op[:]
@@ -78,14 +78,14 @@ func TestSharedContentsInOneCommand(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	dead := 0
 	r.m.OnDead = func(_ cluster.GroupID, ids []mailstore.BodyID) { dead += len(ids) }
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	for n := range uint64(10) {
-		r.must(deliver(alice, "INBOX", placed(n+1, 100)))
+		r.applyOK(deliver(alice, "INBOX", placed(n+1, 100)))
 	}
-	r.must(copyTo(alice, Inbox, uids(1, 5), Inbox, false))
-	r.must(copyTo(alice, Inbox, uids(1, 15), Inbox, false))
+	r.applyOK(copyTo(alice, Inbox, uids(1, 5), Inbox, false))
+	r.applyOK(copyTo(alice, Inbox, uids(1, 15), Inbox, false))
 	r.check()
-	r.must(expunge(alice, Inbox, uids(2, 30), true))
+	r.applyOK(expunge(alice, Inbox, uids(2, 30), true))
 	r.check()
 	statetest.Equal(t, "dead bodies", dead, 9)
 }

@@ -24,14 +24,14 @@ func TestEventsMeasureTheirChanges(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	var last mailstore.Event
 	r.m.OnEvents = func(e []mailstore.Event) { last = e[len(e)-1] }
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	for n := range uint64(100) {
-		r.must(deliver(alice, "INBOX", placed(n+1, 100)))
+		r.applyOK(deliver(alice, "INBOX", placed(n+1, 100)))
 	}
 	if last.Rows < 2 || last.Rows > 10 {
 		t.Errorf("a delivery has %d rows", last.Rows)
 	}
-	r.must(store(alice, Inbox, uids(1, 100), pb.StoreFlags_ADD, mailstore.FlagSeen))
+	r.applyOK(store(alice, Inbox, uids(1, 100), pb.StoreFlags_ADD, mailstore.FlagSeen))
 	if last.Rows < 100 || last.Octets != 0 {
 		t.Errorf("a change of 100 messages has %d rows and %d octets", last.Rows, last.Octets)
 	}
@@ -42,7 +42,7 @@ func TestEventsMeasureTheirChanges(t *testing.T) {
 	unsubscribe := &pb.Subscribe{Account: uint64(alice), Name: unknown, Remove: true}
 	for _, c := range []*pb.Command{again(), batch, {Op: &pb.Command_Subscribe{Subscribe: unsubscribe}}} {
 		last = mailstore.Event{}
-		r.must(c)
+		r.applyOK(c)
 		if last.Account != alice || !last.Unchanged {
 			t.Errorf("a command without effect has the event %+v", last)
 		}
@@ -56,19 +56,19 @@ func TestDeliverStoreExpunge(t *testing.T) {
 	r.m.OnEvents = func(e []mailstore.Event) { events = append(events, e...) }
 	r.m.OnDead = func(g cluster.GroupID, ids []mailstore.BodyID) { dead = append(dead, ids...) }
 
-	r.must(openAccount(alice, "Archive"))
+	r.applyOK(openAccount(alice, "Archive"))
 	for n := range uint64(4) {
-		res := r.must(deliver(alice, "INBOX", placed(n+1, 100)))
+		res := r.applyOK(deliver(alice, "INBOX", placed(n+1, 100)))
 		statetest.Equal(t, "delivery", res.Stored[0].Code, pb.Code_OK)
 		statetest.Equal(t, "uid", res.Stored[0].Uid, uint32(n+1))
 	}
 	in := r.box(alice, Inbox)
 	statetest.Equal(t, "counts", []any{in.Exists, in.Unseen, in.Size, in.UIDNext}, []any{4, 4, 400, 5})
 
-	res := r.must(store(alice, Inbox, uids(2, 3), pb.StoreFlags_ADD, mailstore.FlagDeleted|mailstore.FlagSeen, kw("x", "y")...))
+	res := r.applyOK(store(alice, Inbox, uids(2, 3), pb.StoreFlags_ADD, mailstore.FlagDeleted|mailstore.FlagSeen, kw("x", "y")...))
 	statetest.Equal(t, "changed", command.DecodeUIDs(res.Changed).UIDs(), []mailstore.UID{2, 3})
 	before := res.Modseq
-	res = r.must(store(alice, Inbox, uids(2, 3), pb.StoreFlags_ADD, mailstore.FlagSeen, kw("y")...))
+	res = r.applyOK(store(alice, Inbox, uids(2, 3), pb.StoreFlags_ADD, mailstore.FlagSeen, kw("y")...))
 	statetest.Equal(t, "a STORE that changes nothing", []any{len(res.Changed), res.Modseq}, []any{0, before})
 	in = r.box(alice, Inbox)
 	statetest.Equal(t, "highest", uint64(in.HighestModSeq), before)
@@ -77,12 +77,12 @@ func TestDeliverStoreExpunge(t *testing.T) {
 	cond := before - 1
 	c := store(alice, Inbox, uids(1, 4), pb.StoreFlags_SET, mailstore.FlagFlagged)
 	c.GetStoreFlags().UnchangedSince = &cond
-	res = r.must(c)
+	res = r.applyOK(c)
 	statetest.Equal(t, "modified", res.Modified, []uint32{2, 3})
 	statetest.Equal(t, "list", r.list(alice, Inbox), []string{"1 f04 k[]", "2 f09 k[0 1]", "3 f09 k[0 1]", "4 f04 k[]"})
 
 	since := r.acct(alice).ModSeq
-	res = r.must(expunge(alice, Inbox, uids(1, 2), false))
+	res = r.applyOK(expunge(alice, Inbox, uids(1, 2), false))
 	statetest.Equal(t, "expunged", res.Expunged, []*pb.UIDRange{{First: 2, Last: 2}})
 	statetest.Equal(t, "dead", dead, []mailstore.BodyID{mailstore.BodyID(bodyID(2))})
 	if ref, err := r.m.BodyReferenced(mailstore.BodyID(bodyID(2))); err != nil || !ref {
@@ -94,7 +94,7 @@ func TestDeliverStoreExpunge(t *testing.T) {
 	if ref, err := r.m.BodyReferenced(mailstore.BodyID(bodyID(2))); err != nil || ref {
 		t.Errorf("a body durably dead: %v %v", ref, err)
 	}
-	r.must(expunge(alice, Inbox, uids(4, 4), true))
+	r.applyOK(expunge(alice, Inbox, uids(4, 4), true))
 	r.read(func(rd *Reader) {
 		v, err := rd.Vanished(alice, Inbox, since, Latest)
 		statetest.Equal(t, "vanished", v, []mailstore.Range{{First: 2, Last: 2}, {First: 4, Last: 4}})
@@ -112,12 +112,12 @@ func TestDeliverStoreExpunge(t *testing.T) {
 
 func TestDeliverRecipients(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice))
-	r.must(openAccount(bob, "Junk"))
-	r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{
+	r.applyOK(openAccount(alice))
+	r.applyOK(openAccount(bob, "Junk"))
+	r.applyOK(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{
 		Account: uint64(bob), QuotaBytes: new(uint64(1)), Frozen: new(true),
 	}}})
-	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: 77}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: 77}}})
 	c := deliver(alice, "No such folder", placed(1, 10))
 	d := c.GetDeliver()
 	d.To = append(d.To,
@@ -125,7 +125,7 @@ func TestDeliverRecipients(t *testing.T) {
 		&pb.Deliver_To{Account: 77, Message: placed(2, 10)},
 		&pb.Deliver_To{Account: uint64(bob), Mailbox: statetest.Hash("Junk"), Message: placed(1, 10)},
 		&pb.Deliver_To{Account: uint64(bob), Message: placed(1, 10)})
-	res := r.must(c)
+	res := r.applyOK(c)
 	var got []string
 	for _, s := range res.Stored {
 		got = append(got, fmt.Sprintf("%s %d %d", s.Code, s.Mailbox, s.Uid))
@@ -133,16 +133,16 @@ func TestDeliverRecipients(t *testing.T) {
 	statetest.Equal(t, "stored", got, []string{"OK 1 1", "NO_ACCOUNT 0 0", "GONE 0 0", "OK 2 1", "EXISTS 0 0"})
 	// Frozen and over quota: only deliveries pass.
 	r.wants(pb.Code_NOT_PERMITTED, appendTo(bob, Inbox, placed(5, 1)))
-	r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(bob), Frozen: new(false)}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(bob), Frozen: new(false)}}})
 	r.wants(pb.Code_OVER_QUOTA, appendTo(bob, Inbox, placed(5, 1)))
 	r.wants(pb.Code_OVER_QUOTA, copyTo(bob, 2, uids(1, 1), Inbox, false))
-	r.must(copyTo(bob, 2, uids(1, 1), Inbox, true))
+	r.applyOK(copyTo(bob, 2, uids(1, 1), Inbox, true))
 	r.wants(pb.Code_GONE, openAccount(77))
 }
 
 func TestRetryIsAnsweredOnce(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	e := r.entry(deliver(alice, "", placed(1, 10)))
 	first := r.apply(e)[0]
 	again := e
@@ -165,7 +165,7 @@ func TestRetryIsAnsweredOnce(t *testing.T) {
 func BenchmarkDeliver(b *testing.B) {
 	r := newRig(b, vfs.NewMem())
 	for a := range mailstore.AccountID(1000) {
-		r.must(openAccount(a + 1))
+		r.applyOK(openAccount(a + 1))
 	}
 	summary := make([]byte, 1200)
 	rng := rand.New(rand.NewPCG(1, 2)) // sealed bytes do not compress

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -61,9 +62,7 @@ func (r *rig) metadata(box mailstore.MailboxID) string {
 		}
 	}()
 	rows, err := rd.Metadata(alice, box)
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, err)
 	var out []string
 	for i := range rows {
 		out = append(out, fmt.Sprintf("%.9s@%d", rows[i].Sealed, rows[i].ModSeq))

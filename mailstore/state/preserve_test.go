@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -24,18 +25,11 @@ func discard(a mailstore.AccountID, p *pb.Placed) *pb.Command {
 	return c
 }
 
-func (r *rig) require(err error) {
-	r.tb.Helper()
-	if err != nil {
-		r.tb.Fatal(err)
-	}
-}
-
 func (r *rig) readPreservation(a mailstore.AccountID) (row PreservationRow) {
 	r.read(func(rd *Reader) {
 		var err error
 		row, err = rd.Preservation(a)
-		r.require(err)
+		testkit.NoError(r.tb, err)
 	})
 	return row
 }
@@ -43,14 +37,14 @@ func (r *rig) readPreservation(a mailstore.AccountID) (row PreservationRow) {
 // purgeAll purges in small pieces until nothing is left.
 func (r *rig) purgeAll() {
 	for more := true; more; {
-		more = r.must(purgeUpTo(2)).More
+		more = r.applyOK(purgeUpTo(2)).More
 	}
 }
 
 // listHidden returns the contents of an account's recoverable messages.
 func (r *rig) listHidden(a mailstore.AccountID) (contents []string) {
 	r.read(func(rd *Reader) {
-		r.require(rd.Deletions(a, func(d *DeletionRow) error {
+		testkit.NoError(r.tb, rd.Deletions(a, func(d *DeletionRow) error {
 			return rd.DeletedMessages(a, d.ModSeq, 1, func(m *MessageRow) error {
 				contents = append(contents, string(m.Content[:]))
 				return nil
@@ -66,14 +60,14 @@ func (r *rig) listPreserved(a mailstore.AccountID) (contents []string) {
 		var from mailstore.MailboxID
 		for {
 			f, found, err := rd.FirstPreservedFolder(a, from)
-			r.require(err)
+			testkit.NoError(r.tb, err)
 			if !found {
 				return
 			}
 			if f.ID != Unstored && len(f.Sealed) == 0 {
 				r.tb.Errorf("the preserved folder %d has no name", f.ID)
 			}
-			r.require(rd.PreservedMessages(a, f.ID, 1, func(m *MessageRow) error {
+			testkit.NoError(r.tb, rd.PreservedMessages(a, f.ID, 1, func(m *MessageRow) error {
 				contents = append(contents, string(m.Content[:]))
 				return nil
 			}))
@@ -120,8 +114,8 @@ func TestPreservationKeepsAllAndShowsNothing(t *testing.T) {
 			return got
 		}
 		runBoth(openAccount(1, "a", "b", "c"))
-		kept.must(setPreserved(1, true, 0))
-		plain.must(setPreserved(1, false, 0))
+		kept.applyOK(setPreserved(1, true, 0))
+		plain.applyOK(setPreserved(1, false, 0))
 
 		g := &gen{T: rt}
 		var want []string
@@ -158,7 +152,7 @@ func TestPreservationKeepsAllAndShowsNothing(t *testing.T) {
 			rt.Fatal("the account does not have exactly the messages that it got")
 		}
 
-		kept.must(setPreserved(1, false, kept.readPreservation(1).Version))
+		kept.applyOK(setPreserved(1, false, kept.readPreservation(1).Version))
 		kept.purgeAll()
 		if row := kept.readPreservation(1); row != (PreservationRow{}) || len(kept.listPreserved(1)) > 0 {
 			rt.Fatalf("the preservation has ended, and leaves %+v", row)
@@ -169,24 +163,24 @@ func TestPreservationKeepsAllAndShowsNothing(t *testing.T) {
 // An export purges until nothing more is reported, so that must include the deletions that have expired.
 func TestPurgeReportsExpiredDeletions(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(1, "a"))
-	r.must(keepFor(1, 3600))
-	r.must(appendTo(1, Inbox, placed(1, 100)))
-	r.must(expunge(1, Inbox, uids(1, 1), true))
-	r.must(keepFor(1, 0))
-	r.must(dropMailbox(1, Inbox+1))
-	if !r.must(purgeUpTo(1)).More {
+	r.applyOK(openAccount(1, "a"))
+	r.applyOK(keepFor(1, 3600))
+	r.applyOK(appendTo(1, Inbox, placed(1, 100)))
+	r.applyOK(expunge(1, Inbox, uids(1, 1), true))
+	r.applyOK(keepFor(1, 0))
+	r.applyOK(dropMailbox(1, Inbox+1))
+	if !r.applyOK(purgeUpTo(1)).More {
 		t.Error("the deleted mailbox has used up the limit, and the expired deletion is not reported")
 	}
 }
 
 func TestReplyDoesNotJoinPreservedThread(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(1))
-	r.must(setPreserved(1, true, 0))
-	r.must(appendTo(1, Inbox, placed(1, 100, "first")))
-	r.must(expunge(1, Inbox, uids(1, 1), true))
-	r.must(appendTo(1, Inbox, placed(2, 100, "second", "first")))
+	r.applyOK(openAccount(1))
+	r.applyOK(setPreserved(1, true, 0))
+	r.applyOK(appendTo(1, Inbox, placed(1, 100, "first")))
+	r.applyOK(expunge(1, Inbox, uids(1, 1), true))
+	r.applyOK(appendTo(1, Inbox, placed(2, 100, "second", "first")))
 	r.read(func(rd *Reader) {
 		reply, _, err := rd.Content(1, mailstore.ContentID(contentID(2)))
 		if err != nil || reply.Thread != reply.ID {
@@ -197,10 +191,10 @@ func TestReplyDoesNotJoinPreservedThread(t *testing.T) {
 
 func TestLateEndDoesNotEndConfirmedPreservation(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(1))
-	r.must(setPreserved(1, true, 0))
+	r.applyOK(openAccount(1))
+	r.applyOK(setPreserved(1, true, 0))
 	late := setPreserved(1, false, r.readPreservation(1).Version)
-	r.must(setPreserved(1, true, 0))
+	r.applyOK(setPreserved(1, true, 0))
 	r.wants(pb.Code_CONFLICT, late)
 	if !r.readPreservation(1).Active {
 		t.Error("the preservation has ended")
@@ -209,15 +203,15 @@ func TestLateEndDoesNotEndConfirmedPreservation(t *testing.T) {
 
 func TestRestoreDropsPreservedMessageWithoutBody(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(1))
-	r.must(keepFor(1, 3600))
-	r.must(setPreserved(1, true, 0))
-	r.must(discard(1, placed(1, 100)))
-	r.must(discard(1, placed(2, 100)))
-	r.must(appendTo(1, Inbox, placed(3, 100)))
-	r.must(expunge(1, Inbox, uids(1, 1), true))
+	r.applyOK(openAccount(1))
+	r.applyOK(keepFor(1, 3600))
+	r.applyOK(setPreserved(1, true, 0))
+	r.applyOK(discard(1, placed(1, 100)))
+	r.applyOK(discard(1, placed(2, 100)))
+	r.applyOK(appendTo(1, Inbox, placed(3, 100)))
+	r.applyOK(expunge(1, Inbox, uids(1, 1), true))
 	drop := &pb.DropContents{Account: 1, Contents: [][]byte{contentID(1), contentID(3)}}
-	r.must(&pb.Command{Op: &pb.Command_DropContents{DropContents: drop}})
+	r.applyOK(&pb.Command{Op: &pb.Command_DropContents{DropContents: drop}})
 	if got := r.listPreserved(1); !slices.Equal(got, []string{string(contentID(2))}) {
 		t.Errorf("the preserved contents are %x", got)
 	}
@@ -226,17 +220,17 @@ func TestRestoreDropsPreservedMessageWithoutBody(t *testing.T) {
 // The events of a preserved account outlast the trace, but not the account.
 func TestExpiredEventsArePreserved(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(1))
-	r.must(openAccount(2))
-	r.must(setPreserved(1, true, 0))
-	r.must(discard(1, placed(1, 100)))
+	r.applyOK(openAccount(1))
+	r.applyOK(openAccount(2))
+	r.applyOK(setPreserved(1, true, 0))
+	r.applyOK(discard(1, placed(1, 100)))
 	add := &pb.AddTrace{}
 	for account := range uint64(3) {
 		event := &pb.AddTrace_Event{Account: account, Ring: uint32(mailstore.RingRefused), Sealed: []byte("event")}
 		add.Events = append(add.Events, event)
 	}
-	r.must(&pb.Command{Op: &pb.Command_AddTrace{AddTrace: add}})
-	r.must(&pb.Command{Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Limit: 10}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_AddTrace{AddTrace: add}})
+	r.applyOK(&pb.Command{Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Limit: 10}}})
 	expectEvents := func(a mailstore.AccountID, want int) {
 		t.Helper()
 		r.read(func(rd *Reader) {
@@ -250,7 +244,7 @@ func TestExpiredEventsArePreserved(t *testing.T) {
 	expectEvents(1, 1)
 	expectEvents(2, 0)
 
-	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: 1}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: 1}}})
 	r.purgeAll()
 	expectEvents(1, 0)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -52,16 +53,12 @@ func TestPowerLoss(t *testing.T) {
 			}
 			if rng.IntN(25) == 0 {
 				at, _, err := r.m.Sync()
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				statetest.Equal(t, "synced", at, r.index)
 				synced = at
 			}
 			if rng.IntN(60) == 0 {
-				if err := machine.Pebble(r.db).Flush(); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, machine.Pebble(r.db).Flush())
 			}
 		}
 		lost := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng})
@@ -93,26 +90,24 @@ func TestPowerLoss(t *testing.T) {
 
 func TestVanishedMerges(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	for i := range 30 {
-		r.must(deliver(alice, "", placed(uint64(i+1), 10)))
+		r.applyOK(deliver(alice, "", placed(uint64(i+1), 10)))
 	}
 	rows := func() (n int) {
 		r.read(func(rd *Reader) {
-			if err := rd.Scan(rd.AccountKey(nil, tabVanished, alice), func(_, _ []byte) error { n++; return nil }); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, rd.Scan(rd.AccountKey(nil, tabVanished, alice), func(_, _ []byte) error { n++; return nil }))
 		})
 		return n
 	}
 	for i := range uint32(10) {
-		r.must(expunge(alice, Inbox, uids(2*i+1, 2*i+1), true))
+		r.applyOK(expunge(alice, Inbox, uids(2*i+1, 2*i+1), true))
 	}
 	statetest.Equal(t, "young rows", rows(), 10)
 	r.now += (vanishedAge + 60) * 1000
 	since := r.acct(alice).ModSeq
 	for i := range uint32(9) {
-		r.must(expunge(alice, Inbox, uids(2*i+2, 2*i+2), true))
+		r.applyOK(expunge(alice, Inbox, uids(2*i+2, 2*i+2), true))
 	}
 	statetest.Equal(t, "old ones merged", rows(), 10)
 	r.read(func(rd *Reader) {
@@ -144,22 +139,22 @@ func TestVanishedMerges(t *testing.T) {
 
 func TestJump(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice, "a"))
-	r.must(deliver(alice, "", placed(1, 10)))
+	r.applyOK(openAccount(alice, "a"))
+	r.applyOK(deliver(alice, "", placed(1, 10)))
 	before, acc := r.box(alice, Inbox), r.acct(alice)
-	r.must(&pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 20, Modseqs: 1 << 32}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 20, Modseqs: 1 << 32}}})
 	b := r.box(alice, Inbox)
 	if b.UIDNext != before.UIDNext+1<<20 || b.HighestModSeq <= before.HighestModSeq+1<<32 || b.UIDValidity != before.UIDValidity {
 		t.Errorf("jumped from %+v to %+v", before.Mailbox, b.Mailbox)
 	}
-	res := r.must(&pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: uint64(alice), Name: statetest.Name("x")}}})
+	res := r.applyOK(&pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: uint64(alice), Name: statetest.Name("x")}}})
 	if res.UidValidity < acc.NextValidity+1<<20/validityShare || res.Mailbox < acc.NextMailbox+1<<20 {
 		t.Errorf("a new mailbox has id %d and UIDVALIDITY %d", res.Mailbox, res.UidValidity)
 	}
 	for range 16 {
-		r.must(&pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 28}}})
+		r.applyOK(&pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 28}}})
 	}
-	statetest.Equal(t, "a delivery to a full INBOX", r.must(deliver(alice, "", placed(2, 10))).Stored[0].Code, pb.Code_LIMIT)
+	statetest.Equal(t, "a delivery to a full INBOX", r.applyOK(deliver(alice, "", placed(2, 10))).Stored[0].Code, pb.Code_LIMIT)
 	r.wants(pb.Code_LIMIT, appendTo(alice, Inbox, placed(2, 10)))
 }
 
@@ -167,13 +162,13 @@ func TestHandoffHoldsItsBody(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	var dead []mailstore.BodyID
 	r.m.OnDead = func(_ cluster.GroupID, ids []mailstore.BodyID) { dead = append(dead, ids...) }
-	r.must(openAccount(alice))
-	r.must(deliver(alice, "", placed(1, 10)))
+	r.applyOK(openAccount(alice))
+	r.applyOK(deliver(alice, "", placed(1, 10)))
 	h := &pb.OpenHandoff{Id: statetest.ID(5), Body: bodyID(1), BodySize: 6, Items: []*pb.OpenHandoff_Item{{Group: 2, Op: statetest.ID(6), Command: []byte("command")}}}
 	open := &pb.Command{Op: &pb.Command_OpenHandoff{OpenHandoff: h}}
-	r.must(open)
+	r.applyOK(open)
 	r.wants(pb.Code_EXISTS, open)
-	r.must(expunge(alice, Inbox, uids(1, 1), true))
+	r.applyOK(expunge(alice, Inbox, uids(1, 1), true))
 	statetest.Equal(t, "dead while handed off", len(dead), 0)
 	r.read(func(rd *Reader) {
 		got, found, err := rd.Handoff([16]byte(statetest.ID(5)))
@@ -184,12 +179,12 @@ func TestHandoffHoldsItsBody(t *testing.T) {
 		}
 	})
 	lost := &pb.Command{Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: bodyID(1)}}}
-	r.must(lost)
+	r.applyOK(lost)
 	for b, err := range r.m.BodiesAfter(cluster.BodyID{}) {
 		t.Errorf("a lost body is live: %s %v", b.ID, err)
 	}
 	shut := &pb.Command{Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: statetest.ID(5)}}}
-	r.must(shut)
+	r.applyOK(shut)
 	r.wants(pb.Code_NO_SUCH, shut)
 	r.wants(pb.Code_NO_SUCH, lost)
 	statetest.Equal(t, "dead", len(dead), 1)
@@ -199,20 +194,20 @@ func TestHandoffHoldsItsBody(t *testing.T) {
 // disk once purged, in as many steps as that takes.
 func TestPurgeInSteps(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice, "a"))
-	r.must(openAccount(bob, "a"))
+	r.applyOK(openAccount(alice, "a"))
+	r.applyOK(openAccount(bob, "a"))
 	for i := range 20 {
-		r.must(deliver(alice, []string{"INBOX", "a"}[i%2], placed(uint64(i+1), 10, fmt.Sprint(i%3))))
+		r.applyOK(deliver(alice, []string{"INBOX", "a"}[i%2], placed(uint64(i+1), 10, fmt.Sprint(i%3))))
 	}
-	r.must(copyTo(alice, 2, uids(1, 5), Inbox, false))
-	r.must(expunge(alice, 2, uids(3, 4), true))
-	r.must(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(alice), Mailbox: 2}}})
+	r.applyOK(copyTo(alice, 2, uids(1, 5), Inbox, false))
+	r.applyOK(expunge(alice, 2, uids(3, 4), true))
+	r.applyOK(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(alice), Mailbox: 2}}})
 	statetest.Equal(t, "used", r.acct(alice).UsedMessages, 15)
 	r.check()
 	steps := func() (n int) {
 		for {
 			n++
-			res := r.must(&pb.Command{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 3}}})
+			res := r.applyOK(&pb.Command{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 3}}})
 			r.check()
 			if !res.More {
 				return n
@@ -222,9 +217,9 @@ func TestPurgeInSteps(t *testing.T) {
 	if n := steps(); n < 3 {
 		t.Errorf("a mailbox of 8 messages was purged in %d steps of 3", n)
 	}
-	r.must(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(bob), Mailbox: 2}}})
-	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
-	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(bob)}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(bob), Mailbox: 2}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(bob)}}})
 	steps()
 	r.read(func(rd *Reader) {
 		needs, err := rd.NeedsPurge()
@@ -234,14 +229,10 @@ func TestPurgeInSteps(t *testing.T) {
 	maps.DeleteFunc(left, func(table byte, _ int) bool { return !slices.Contains(tables, table) })
 	statetest.Equal(t, "rows left", left, map[byte]int{tabAccount: 2})
 	r.wants(pb.Code_GONE, store(alice, Inbox, uids(1, 1), pb.StoreFlags_ADD, 1))
-	statetest.Equal(t, "deliver", r.must(deliver(alice, "", placed(99, 1))).Stored[0].Code, pb.Code_GONE)
+	statetest.Equal(t, "deliver", r.applyOK(deliver(alice, "", placed(99, 1))).Stored[0].Code, pb.Code_GONE)
 	// Compaction removes deleted rows from the files.
-	if err := machine.Pebble(r.db).Flush(); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.db.Compact(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, machine.Pebble(r.db).Flush())
+	testkit.NoError(t, r.db.Compact(t.Context()))
 }
 
 // A node that has just started answers a Purge as the others do: what they
@@ -275,15 +266,15 @@ func TestPurgeAfterRestart(t *testing.T) {
 // it forgot one more would part a node from those with the build before.
 func TestPurgeKeepsToItsLimit(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice, "a"))
+	r.applyOK(openAccount(alice, "a"))
 	for i := range 12 {
-		r.must(deliver(alice, "a", placed(uint64(i+1), 10)))
+		r.applyOK(deliver(alice, "a", placed(uint64(i+1), 10)))
 	}
-	r.must(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(alice), Mailbox: 2}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_DeleteMailbox{DeleteMailbox: &pb.DeleteMailbox{Account: uint64(alice), Mailbox: 2}}})
 	r.age()
 	r.now += 25 * 3600 * 1000          // ms
 	before := r.tableRows()[tabOp] + 1 // with the Purge itself
-	res := r.must(&pb.Command{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 13}}})
+	res := r.applyOK(&pb.Command{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 13}}})
 	statetest.Equal(t, "more", res.More, true)
 	statetest.Equal(t, "forgotten", before-r.tableRows()[tabOp], 4) // as after any command
 }
@@ -309,15 +300,11 @@ func TestCheckSeesDamage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, vfs.NewMem())
-			r.must(openAccount(alice))
-			r.must(deliver(alice, "", placed(1, 10)))
+			r.applyOK(openAccount(alice))
+			r.applyOK(deliver(alice, "", placed(1, 10)))
 			b := machine.Pebble(r.db).NewBatch()
-			if err := damage(r, b); err != nil {
-				t.Fatal(err)
-			}
-			if err := b.Commit(pebble.NoSync); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, damage(r, b))
+			testkit.NoError(t, b.Commit(pebble.NoSync))
 			ps, err := r.m.Check(t.Context())
 			if err != nil || len(ps) == 0 {
 				t.Errorf("found %v, %v", ps, err)
@@ -330,12 +317,8 @@ func TestCheckSeesDamage(t *testing.T) {
 				t.Error("the digest did not see it")
 			}
 			// Do not let the check at the end fail.
-			if err := r.m.Close(); err != nil {
-				t.Fatal(err)
-			}
-			if err := r.db.Close(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, r.m.Close())
+			testkit.NoError(t, r.db.Close())
 			r.db = nil
 		})
 	}
@@ -357,10 +340,8 @@ func (r *rig) inApply(fn func(*machine.Tx)) {
 	err := r.m.Close()
 	r.m = &Mail{db: r.db}
 	r.m.clearCaches()
-	if err := errors.Join(err, r.m.Init(r.db, 1, hooked{r.m, fn}, tables)); err != nil {
-		r.tb.Fatal(err)
-	}
-	r.must(openAccount(alice))
+	testkit.NoError(r.tb, errors.Join(err, r.m.Init(r.db, 1, hooked{r.m, fn}, tables)))
+	r.applyOK(openAccount(alice))
 }
 
 // age executes as many commands as the machine remembers operations. They are empty and
@@ -378,9 +359,7 @@ func (r *rig) age() {
 func (r *rig) tableRows() map[byte]int {
 	rows := map[byte]int{}
 	r.read(func(rd *Reader) {
-		if err := rd.Scan(rd.TableKey(nil, 0)[:machine.PrefixLen], func(k, _ []byte) error { rows[k[0]]++; return nil }); err != nil {
-			r.tb.Fatal(err)
-		}
+		testkit.NoError(r.tb, rd.Scan(rd.TableKey(nil, 0)[:machine.PrefixLen], func(k, _ []byte) error { rows[k[0]]++; return nil }))
 	})
 	return rows
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -12,19 +13,17 @@ import (
 
 func TestResealMail(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(alice))
+	r.applyOK(openAccount(alice))
 	for n := range uint64(3) {
-		r.must(deliver(alice, "INBOX", placed(n+1, 100)))
+		r.applyOK(deliver(alice, "INBOX", placed(n+1, 100)))
 	}
 	rows := func(after mailstore.ContentID) (out []ContentRow) {
 		r.read(func(rd *Reader) {
-			if err := rd.ContentsAfter(alice, after, func(c *ContentRow) error {
+			testkit.NoError(t, rd.ContentsAfter(alice, after, func(c *ContentRow) error {
 				row, _, err := rd.Content(alice, c.ID)
 				out = append(out, row)
 				return err
-			}); err != nil {
-				t.Fatal(err)
-			}
+			}))
 		})
 		return out
 	}
@@ -42,7 +41,7 @@ func TestResealMail(t *testing.T) {
 		return &pb.Command{Op: &pb.Command_ResealMail{ResealMail: &pb.ResealMail{Account: uint64(a), Items: items}}}
 	}
 	// One that somebody else sealed again, and one that is gone, are left alone.
-	res := r.must(cmd(alice, item(0, string(all[0].WrappedKey)), item(1, "another key"), gone))
+	res := r.applyOK(cmd(alice, item(0, string(all[0].WrappedKey)), item(1, "another key"), gone))
 	statetest.Equal(t, "replaced", res.Version, uint64(1))
 	now := rows(mailstore.ContentID{})
 	want := all[0]
@@ -52,8 +51,8 @@ func TestResealMail(t *testing.T) {
 	statetest.Equal(t, "the account", r.acct(alice), before)
 
 	statetest.Equal(t, "no account", r.do(cmd(bob, item(0, "x"))).Code, pb.Code_NO_ACCOUNT)
-	r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(true)}}})
-	statetest.Equal(t, "frozen", r.must(cmd(alice, item(1, string(all[1].WrappedKey)))).Version, uint64(1))
-	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(true)}}})
+	statetest.Equal(t, "frozen", r.applyOK(cmd(alice, item(1, string(all[1].WrappedKey)))).Version, uint64(1))
+	r.applyOK(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
 	statetest.Equal(t, "closed", r.do(cmd(alice, item(0, "x"))).Code, pb.Code_GONE)
 }

@@ -15,16 +15,16 @@ import (
 func TestTraceRing(t *testing.T) {
 	run := func(cached bool) (numbers []uint64, refused int) {
 		r := newRig(t, vfs.NewMem())
-		r.must(openAccount(1))
+		r.applyOK(openAccount(1))
 		add := func(ring mailstore.TraceRing, n int) {
 			if !cached {
 				r.m.traceHeads = nil
 			}
 			events := slices.Repeat([]*pb.AddTrace_Event{{Account: 1, Ring: uint32(ring), Sealed: []byte("sealed")}}, n)
-			r.must(&pb.Command{Op: &pb.Command_AddTrace{AddTrace: &pb.AddTrace{Events: events}}})
+			r.applyOK(&pb.Command{Op: &pb.Command_AddTrace{AddTrace: &pb.AddTrace{Events: events}}})
 		}
 		add(mailstore.RingSent, 3)
-		r.must(&pb.Command{Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Limit: 10}}})
+		r.applyOK(&pb.Command{Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Limit: 10}}})
 		add(mailstore.RingRefused, 1)
 		for range 6 {
 			add(mailstore.RingSent, 1000)

@@ -102,7 +102,7 @@ func (r *rig) restoreAll(a mailstore.AccountID) (restored uint32) {
 		statetest.NoError(r.tb.(*testing.T), rd.Deletions(a, func(d *DeletionRow) error { deletions = append(deletions, uint64(d.ModSeq)); return nil }))
 	})
 	for more := true; more; {
-		res := r.must(undeleteTo(a, statetest.Name("INBOX"), 3, deletions...))
+		res := r.applyOK(undeleteTo(a, statetest.Name("INBOX"), 3, deletions...))
 		restored, more = restored+res.Restored, res.More
 	}
 	return restored
@@ -129,8 +129,8 @@ func TestUndeleteLosesNothing(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r, g := newRig(t, vfs.NewMem()), &gen{T: rt}
 		defer r.close()
-		r.must(openAccount(1, "a", "b", "c"))
-		r.must(keepFor(1, 3600))
+		r.applyOK(openAccount(1, "a", "b", "c"))
+		r.applyOK(keepFor(1, 3600))
 		var want []string
 		for range g.int("steps", 20, 60) {
 			c := g.deletingCommand()
@@ -152,29 +152,29 @@ func TestUndeleteLosesNothing(t *testing.T) {
 // mailboxes that are deleted too. The hidden mail stays bounded, and the real mail comes back.
 func TestHiddenMailIsBounded(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(openAccount(1))
-	r.must(keepFor(1, 3600))
+	r.applyOK(openAccount(1))
+	r.applyOK(keepFor(1, 3600))
 	setQuota := func(n uint64) {
-		r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: 1, QuotaBytes: &n}}})
+		r.applyOK(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: 1, QuotaBytes: &n}}})
 	}
 	setQuota(1000)
-	r.must(appendTo(1, Inbox, placed(1, 200), placed(2, 200)))
+	r.applyOK(appendTo(1, Inbox, placed(1, 200), placed(2, 200)))
 	genuine, n := r.listContents(1), uint64(10)
 	flood := func() {
 		for range 50 {
 			n++
-			uid := r.must(appendTo(1, Inbox, placed(n, 100))).Stored[0].Uid
-			r.must(expunge(1, Inbox, uids(uid, uid), true))
+			uid := r.applyOK(appendTo(1, Inbox, placed(n, 100))).Stored[0].Uid
+			r.applyOK(expunge(1, Inbox, uids(uid, uid), true))
 		}
 	}
 	flood()
 	for range 3 * maxHiddenCopies {
-		box := mailstore.MailboxID(r.must(&pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: 1, Name: statetest.Name("x")}}}).Mailbox)
-		r.must(copyTo(1, Inbox, uids(1, 2), box, false))
-		r.must(dropMailbox(1, box))
-		r.must(purgeUpTo(100))
+		box := mailstore.MailboxID(r.applyOK(&pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: 1, Name: statetest.Name("x")}}}).Mailbox)
+		r.applyOK(copyTo(1, Inbox, uids(1, 2), box, false))
+		r.applyOK(dropMailbox(1, box))
+		r.applyOK(purgeUpTo(100))
 	}
-	r.must(expunge(1, Inbox, uids(1, 2), true))
+	r.applyOK(expunge(1, Inbox, uids(1, 2), true))
 	flood()
 	r.read(func(rd *Reader) {
 		if u, err := rd.Undelete(1); err != nil || u.contentBytes > 2000 || u.Messages > 20+2*maxHiddenCopies {

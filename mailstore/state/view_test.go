@@ -9,15 +9,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 func fill(r *rig, n int) {
-	r.must(openAccount(alice, "Archive"))
+	r.applyOK(openAccount(alice, "Archive"))
 	for i := range n {
-		r.must(deliver(alice, "INBOX", placed(uint64(i+1), 500, fmt.Sprint(i))))
+		r.applyOK(deliver(alice, "INBOX", placed(uint64(i+1), 500, fmt.Sprint(i))))
 	}
 }
 
@@ -27,13 +28,11 @@ func TestInstallUnderLoad(t *testing.T) {
 	src := newRig(t, vfs.NewMem())
 	fill(src, 300)
 	v, err := src.m.View()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	at, term := v.Index()
 
 	dst := newRig(t, vfs.NewMem())
-	dst.must(openAccount(bob)) // to be replaced
+	dst.applyOK(openAccount(bob)) // to be replaced
 	events := 0
 	dst.m.OnEvents = func(es []mailstore.Event) {
 		for _, e := range es {
@@ -44,9 +43,7 @@ func TestInstallUnderLoad(t *testing.T) {
 	}
 	before := dst.m.Read()
 	stage, err := dst.m.Stage(at, term)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var more []cluster.Entry
 	for i := range 50 {
 		more = append(more, src.entry(deliver(alice, "Archive", placed(uint64(1000+i), 10))))
@@ -68,18 +65,10 @@ func TestInstallUnderLoad(t *testing.T) {
 	if err := stage.Verify(cluster.Digest{1}); !errors.Is(err, machine.ErrBadBlock) {
 		t.Fatalf("a wrong digest was accepted: %v", err)
 	}
-	if err := stage.Verify(want); err != nil {
-		t.Fatal(err)
-	}
-	if err := stage.Install(); err != nil {
-		t.Fatal(err)
-	}
-	if err := stage.Abort(); err != nil {
-		t.Fatal(err)
-	}
-	if err := v.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, stage.Verify(want))
+	testkit.NoError(t, stage.Install())
+	testkit.NoError(t, stage.Abort())
+	testkit.NoError(t, v.Close())
 	got, idx := dst.m.Digest()
 	statetest.Equal(t, "installed", []any{got, idx, dst.m.Durable()}, []any{want, at, at})
 	statetest.Equal(t, "reset events", events, 1)
@@ -89,9 +78,7 @@ func TestInstallUnderLoad(t *testing.T) {
 	if _, found, _ := before.Account(alice); found {
 		t.Error("a reader from before the install sees what came after")
 	}
-	if err := before.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, before.Close())
 	dst.apply(more...)
 	a, ai := src.m.Digest()
 	b, bi := dst.m.Digest()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 )
@@ -34,7 +35,7 @@ func (s *Stack) OffloadConfig() offload.Config {
 func (s *Stack) AttachBucket() *offloadtest.Store {
 	s.t.Helper()
 	store := offloadtest.NewStore(s.t)
-	s.must(s.Offload.Attach(s.t.Context(), offload.Change{
+	testkit.NoError(s.t, s.Offload.Attach(s.t.Context(), offload.Change{
 		Address: store.Address,
 		Keys:    offloadtest.Keys,
 		After:   new(time.Duration),
@@ -53,10 +54,10 @@ func (s *Stack) PassHours(hours int) {
 	}
 	for g, m := range s.mails {
 		_, _, err := m.Sync()
-		s.must(err)
-		s.must(s.Bodies.Reconcile(s.t.Context(), g, m.BodiesAfter))
+		testkit.NoError(s.t, err)
+		testkit.NoError(s.t, s.Bodies.Reconcile(s.t.Context(), g, m.BodiesAfter))
 		_, err = s.Bodies.Reclaim(s.t.Context(), g)
-		s.must(err)
+		testkit.NoError(s.t, err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/search"
@@ -26,7 +27,7 @@ var _ lookup.Searcher = (*Search)(nil)
 
 func newSearch(s *Stack, fs vfs.FS) *Search {
 	x, err := search.Open(fs, "search", search.Options{Text: 1})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	return &Search{Index: x, s: s}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
@@ -167,22 +168,15 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	return s
 }
 
-func (s *Stack) must(err error) {
-	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-}
-
 func (s *Stack) openRing() {
 	dir := s.t.TempDir()
 	key := filepath.Join(dir, "key")
-	s.must(keyring.CreateFileKey(key))
+	testkit.NoError(s.t, keyring.CreateFileKey(key))
 	var err error
 	s.Ring, err = keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	_, err = s.Ring.NewRoot()
-	s.must(err)
+	testkit.NoError(s.t, err)
 }
 
 func (s *Stack) openState(fs vfs.FS) {
@@ -190,12 +184,12 @@ func (s *Stack) openState(fs vfs.FS) {
 	s.State, err = machine.Open(fs, "state", machine.Options{
 		Fatal: func(err error) { s.t.Errorf("state: %v", err) },
 	})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	s.dir, err = directory.Open(s.State)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	for g := cluster.GroupID(1); g <= MailGroups; g++ {
 		m, err := state.Open(s.State, g)
-		s.must(err)
+		testkit.NoError(s.t, err)
 		m.OnEvents = func(evs []mailstore.Event) {
 			for i := range evs {
 				if evs[i].Reset {
@@ -233,22 +227,22 @@ func (s *Stack) openBodies(fs vfs.FS) {
 		// Small files save memory, and no log entry follows a body to start the sync.
 		SegmentSize: 128 << 10, Linger: time.Nanosecond,
 	})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	s.Bodies, err = body.Open(fs, "bodies", s.journal, body.Options{
 		Fatal: func(err error) { s.t.Errorf("bodies: %v", err) },
 		Live:  live{s},
 	})
-	s.must(err)
-	s.must(s.journal.Settle())
+	testkit.NoError(s.t, err)
+	testkit.NoError(s.t, s.journal.Settle())
 }
 
 func (s *Stack) openGroups() {
 	var err error
 	s.groups[cluster.Directory], err = newGroup(cluster.Directory, s.dir, nil, s.Now)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	for id, m := range s.mails {
 		s.groups[id], err = newGroup(id, m, s.Bodies, s.Now)
-		s.must(err)
+		testkit.NoError(s.t, err)
 	}
 }
 
@@ -324,10 +318,10 @@ func (s *Stack) RaiseLevel(level uint32) {
 	s.t.Helper()
 	cmd := &commandpb.Command{Op: &commandpb.Command_SetLevel{SetLevel: &commandpb.SetLevel{Level: level}}}
 	raise, err := command.Encode(cmd)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	for _, g := range s.groups {
 		_, err := g.apply(cluster.Entry{Kind: cluster.KindCommand, Command: raise})
-		s.must(err)
+		testkit.NoError(s.t, err)
 	}
 }
 
@@ -336,10 +330,10 @@ func (s *Stack) Jump(uids uint32, modseqs uint64) {
 	s.t.Helper()
 	cmd := &commandpb.Command{Op: &commandpb.Command_Jump{Jump: &commandpb.Jump{Uids: uids, Modseqs: modseqs}}}
 	jump, err := command.Encode(cmd)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	for _, g := range s.Mail() {
 		_, err := s.groups[g].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: jump})
-		s.must(err)
+		testkit.NoError(s.t, err)
 	}
 }
 
@@ -348,9 +342,9 @@ func (s *Stack) RecordLost(g cluster.GroupID, id cluster.BodyID) {
 	s.t.Helper()
 	cmd := &commandpb.Command{Op: &commandpb.Command_BodyLost{BodyLost: &commandpb.BodyLost{Body: id[:]}}}
 	lost, err := command.Encode(cmd)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	_, err = s.groups[g].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: lost})
-	s.must(err)
+	testkit.NoError(s.t, err)
 }
 
 // Solo returns a group with its knobs to make it fail.
@@ -402,20 +396,20 @@ func (s *Stack) AddAccount(address, password string) mailstore.AccountID {
 	s.domains[domain] = true
 	s.mu.Unlock()
 	if !known {
-		s.must(s.Commit.AddDomain(context.Background(), domain))
+		testkit.NoError(s.t, s.Commit.AddDomain(context.Background(), domain))
 	}
 	id, err := s.Commit.AddAccount(context.Background(), commit.AddAccount{
 		Address:  address,
 		Verifier: s.Verifier(password),
 	})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	return id
 }
 
 // AddPrivateAlias gives an account an alias as if its user had made it. The address is in lower case.
 func (s *Stack) AddPrivateAlias(id mailstore.AccountID, address string) {
 	s.t.Helper()
-	s.must(s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
+	testkit.NoError(s.t, s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
 		c.Add = address
 		c.Aliases[address] = lookup.Alias{Claimed: true}
 		return nil
@@ -426,12 +420,12 @@ func (s *Stack) AddPrivateAlias(id mailstore.AccountID, address string) {
 func (s *Stack) AddDamagedAddress(id mailstore.AccountID, address string) {
 	s.t.Helper()
 	_, hash, err := s.Lookup.HashAddress(address)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	c := &commandpb.ChangeAccount{Id: uint64(id), Add: &commandpb.Name{Hash: hash[:], Sealed: make([]byte, 64)}}
 	encoded, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_ChangeAccount{ChangeAccount: c}})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	_, err = s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{Op: commit.NewOp(), Command: encoded})
-	s.must(err)
+	testkit.NoError(s.t, err)
 }
 
 // AddLost makes an account, in a domain that is there, which the directory has and its
@@ -453,13 +447,13 @@ func (s *Stack) AddLost(address string) mailstore.AccountID {
 		Status: commandpb.AccountStatus_ACTIVE,
 	}
 	active, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: status}})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	_, err = s.groups[cluster.Directory].Propose(s.t.Context(), cluster.Proposal{
 		Op:      commit.NewOp(),
 		First:   s.dir.Time(),
 		Command: active,
 	})
-	s.must(err)
+	testkit.NoError(s.t, err)
 	return id
 }
 
@@ -471,7 +465,7 @@ func (s *Stack) Verifier(password string) string {
 	const iterations = 4096
 	salt := []byte("salt of storetest")
 	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	mac := func(text string) []byte {
 		h := hmac.New(sha256.New, salted)
 		h.Write([]byte(text))
@@ -486,7 +480,7 @@ func (s *Stack) Verifier(password string) string {
 func (s *Stack) Open(id mailstore.AccountID) *lookup.Account {
 	s.t.Helper()
 	a, err := s.Lookup.Open(context.Background(), id)
-	s.must(err)
+	testkit.NoError(s.t, err)
 	return a
 }
 

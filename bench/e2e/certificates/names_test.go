@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/acme/acmetest"
 )
@@ -38,20 +39,13 @@ type provider struct {
 	ca    *acmetest.Authority
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // startProvider starts a node, with a certificate file for the given names if there are any. It
 // returns when every name but lostHost has a certificate.
 func startProvider(t *testing.T, bin string, fileNames ...string) *provider {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
 	web, err := ports.Free(2)
-	check(t, err)
+	testkit.NoError(t, err)
 	findPort := func(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
 	zone := dnstest.Start(t, "")
 	for _, name := range []string{mailHost, nodeHost, extraHost, "mta-sts.altmail.example", "autoconfig.altmail.example"} {
@@ -66,24 +60,24 @@ func startProvider(t *testing.T, bin string, fileNames ...string) *provider {
 	}
 	if len(fileNames) > 0 {
 		other, err := lab.NewAuthority(t.TempDir())
-		check(t, err)
+		testkit.NoError(t, err)
 		file, err := other.Issue(fileNames[0], fileNames[1:]...)
-		check(t, err)
+		testkit.NoError(t, err)
 		launch.CertFile = file.CertFile
 		launch.KeyFile = file.KeyFile
 	}
 	c, err := launch.Start(ctx)
-	check(t, err)
+	testkit.NoError(t, err)
 	p := &provider{Cluster: c, ctx: ctx, node: c.Nodes[0], https: web[1], ca: ca}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(p.node.Log(40))
 		}
-		check(t, c.Stop())
+		testkit.NoError(t, c.Stop())
 	})
 	p.runCommand(t, "config", "set", "provider.extra_hosts", extraHost+","+lostHost)
 	for _, name := range []string{mailHost, nodeHost, extraHost} {
-		check(t, c.Wait(ctx, func() (bool, error) {
+		testkit.NoError(t, c.Wait(ctx, func() (bool, error) {
 			leaf, err := shakeHands(p.node.IMAPS, &tls.Config{ServerName: name, InsecureSkipVerify: true})
 			return err == nil && leaf.VerifyHostname(name) == nil && leaf.Issuer.String() != leaf.Subject.String(), nil
 		}))
@@ -94,7 +88,7 @@ func startProvider(t *testing.T, bin string, fileNames ...string) *provider {
 func (p *provider) runCommand(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := p.Pipe(p.ctx, p.node, "", args...)
-	check(t, err)
+	testkit.NoError(t, err)
 	return out
 }
 
@@ -130,7 +124,7 @@ func (p *provider) checkNames(t *testing.T) {
 	} {
 		for asked, want := range wanted {
 			leaf, err := connect(addr, &tls.Config{ServerName: asked, InsecureSkipVerify: true})
-			check(t, err)
+			testkit.NoError(t, err)
 			if leaf.VerifyHostname(want) != nil {
 				t.Errorf("%s answers %q with a certificate for %q", addr, asked, leaf.DNSNames)
 			}
@@ -141,7 +135,7 @@ func (p *provider) checkNames(t *testing.T) {
 		}
 	}
 	status, _, err := p.CLI(p.ctx, p.node, "cluster", "status")
-	check(t, err)
+	testkit.NoError(t, err)
 	if !strings.Contains(status, lostHost+" has no certificate yet; altmail certificate list") {
 		t.Errorf("cluster status does not name %s:\n%s", lostHost, status)
 	}
@@ -150,7 +144,7 @@ func (p *provider) checkNames(t *testing.T) {
 // readRecipe returns the lines of main.cf that docs/clients.md gives for a scanner's relay.
 func readRecipe(t *testing.T) string {
 	guide, err := os.ReadFile("../../../docs/clients.md")
-	check(t, err)
+	testkit.NoError(t, err)
 	recipe := regexp.MustCompile("(?m)^relayhost = [^`]*").Find(guide)
 	if recipe == nil {
 		t.Fatal("docs/clients.md has no settings for Postfix")
@@ -162,29 +156,29 @@ func readRecipe(t *testing.T) string {
 // settings and further ones. That relays it to port 587 of host.
 func (p *provider) relayThroughPostfix(t *testing.T, user, host, further string) {
 	account := lab.Account{Address: user + "@altmail.example", Password: "correct horse battery"}
-	check(t, p.AddAccount(p.ctx, p.node, account))
+	testkit.NoError(t, p.AddAccount(p.ctx, p.node, account))
 	password := p.runCommand(t, "account", "app-password", "add", account.Address, "scanner", "--scope", "smtp")
 
 	// Postfix drops its privileges, so it could not enter t.TempDir.
 	dir, err := os.MkdirTemp("", "postfix")
-	check(t, err)
-	t.Cleanup(func() { check(t, os.RemoveAll(dir)) })
-	check(t, os.Chmod(dir, 0o755))
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, os.RemoveAll(dir)) })
+	testkit.NoError(t, os.Chmod(dir, 0o755))
 	relay := fmt.Sprintf("[%s]:%d", host, netip.MustParseAddrPort(p.node.Submission).Port())
 	logins := filepath.Join(dir, "relay_login")
-	check(t, os.WriteFile(logins, []byte(relay+" "+account.Address+":"+password), 0o600))
+	testkit.NoError(t, os.WriteFile(logins, []byte(relay+" "+account.Address+":"+password), 0o600))
 	settings := strings.NewReplacer(
 		"[mail.example.se]:587", relay,
 		"/etc/postfix/relay_login", logins,
 		"/etc/ssl/certs/ca-certificates.crt", p.ca.RootFile,
 	).Replace(readRecipe(t))
 	postfix, err := peers.StartSatellite(p.ctx, dir, settings+further, "127.0.0.1 localhost "+host+"\n")
-	check(t, err)
-	t.Cleanup(func() { check(t, postfix.Stop(context.Background())) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, postfix.Stop(context.Background())) })
 
 	text := fmt.Sprintf("From: %s\r\nTo: %[1]s\r\nSubject: scan\r\n\r\npage 1\r\n", account.Address)
-	check(t, smtp.SendMail(postfix.Addr, nil, account.Address, []string{account.Address}, []byte(text)))
-	check(t, p.Wait(p.ctx, func() (bool, error) { return strings.Contains(postfix.ReadLog(), "status="), nil }))
+	testkit.NoError(t, smtp.SendMail(postfix.Addr, nil, account.Address, []string{account.Address}, []byte(text)))
+	testkit.NoError(t, p.Wait(p.ctx, func() (bool, error) { return strings.Contains(postfix.ReadLog(), "status="), nil }))
 	if log := postfix.ReadLog(); !strings.Contains(log, "status=sent") {
 		t.Errorf("Postfix did not relay the message:\n%s", log)
 	}
@@ -193,7 +187,7 @@ func (p *provider) relayThroughPostfix(t *testing.T, user, host, further string)
 // TestNames checks which certificate a client gets. Postfix 3.7.11 sends no SNI by default.
 func TestNames(t *testing.T) {
 	bin, err := lab.Build(t.Context(), t.TempDir())
-	check(t, err)
+	testkit.NoError(t, err)
 	t.Run("automatic", func(t *testing.T) {
 		p := startProvider(t, bin)
 		p.checkNames(t)

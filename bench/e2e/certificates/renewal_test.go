@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/acme/acmetest"
 )
@@ -32,34 +33,28 @@ func findAddress(name string) string { return "127.0.0.1" + strings.TrimPrefix(n
 func TestRenewal(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	free, err := ports.Free(2)
-	check(err)
+	testkit.NoError(t, err)
 	plain, secure := int(netip.MustParseAddrPort(free[0]).Port()), int(netip.MustParseAddrPort(free[1]).Port())
 	zone := dnstest.Start(t, "")
 	ca := acmetest.Start(t, zone.Addr, plain, secure)
 	dir := t.TempDir()
 	bin, err := lab.Build(ctx, dir)
-	check(err)
+	testkit.NoError(t, err)
 	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 3, Plain: true, MailGroups: 1, Settings: func(node string) string {
 		// The zone has only addresses, so the check of DNS would soon warn about it.
 		return fmt.Sprintf("[provider]\ndomain = 'altmail.example'\nunchecked_domains = ['altmail.example']\n"+
 			"[acme]\ndirectory = %q\n[outbound]\nresolver = %q\nca_file = %q\nloopback_only = true\n"+
 			"[web]\nplain = ['%[4]s:%[5]d']\nlisten = ['%[4]s:%[6]d']\n", ca.Directory, zone.Addr, ca.RootFile, findAddress(node), plain, secure)
 	}}.Start(ctx)
-	check(err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		for _, n := range c.Nodes {
 			if t.Failed() {
 				t.Logf("--- %s\n%s", n.Name, n.Log(40))
 			}
 		}
-		check(c.Stop())
+		testkit.NoError(t, c.Stop())
 	})
 	await := func(what string, cond func() bool) {
 		t.Helper()
@@ -93,7 +88,7 @@ func TestRenewal(t *testing.T) {
 	// renew asks for a new certificate and returns a function that waits until all living nodes serve it.
 	renew := func(at *lab.Node, name string) func() {
 		old, err := connect(at, name)
-		check(err)
+		testkit.NoError(t, err)
 		awaitOutput(at, "ordering "+name, "certificate", "renew", name)
 		return func() {
 			t.Helper()
@@ -116,8 +111,8 @@ func TestRenewal(t *testing.T) {
 	for _, n := range c.Nodes {
 		await("a status without warnings", func() bool { _, code, err := c.CLI(ctx, n, "cluster", "status"); return code == 0 && err == nil })
 		conn, err := tls.Dial("tcp", n.IMAPS, &tls.Config{InsecureSkipVerify: true}) // sends no SNI
-		check(err)
-		check(conn.ConnectionState().PeerCertificates[0].VerifyHostname(mailHost))
+		testkit.NoError(t, err)
+		testkit.NoError(t, conn.ConnectionState().PeerCertificates[0].VerifyHostname(mailHost))
 		conn.Close()
 	}
 
@@ -145,15 +140,15 @@ func TestRenewal(t *testing.T) {
 	dead := followers[0]
 	publish(dead)
 	victim.Store(dead)
-	check(dead.Kill())
+	testkit.NoError(t, dead.Kill())
 	done := renew(leader, mailHost)
 	awaitOutput(leader, "connection refused", "certificate", "list")
 	publish(followers[1])
 	done()
 	awaitOutput(leader, "ordering", "certificate", "renew", dead.Name+".altmail.example")
 	renew(leader, followers[1].Name+".altmail.example")()
-	check(c.Serve(ctx, dead))
-	check(c.WaitHealthy(ctx, leader, 3))
+	testkit.NoError(t, c.Serve(ctx, dead))
+	testkit.NoError(t, c.WaitHealthy(ctx, leader, 3))
 	victim.Store(nil)
 	awaitOutput(leader, "ordering", "certificate", "renew", dead.Name+".altmail.example")
 	hasNoOrders := func() bool {
@@ -197,9 +192,9 @@ func TestRenewal(t *testing.T) {
 
 	t.Log("the killed node turns out to be stolen")
 	old, err := connect(followers[0], mailHost)
-	check(err)
+	testkit.NoError(t, err)
 	_, _, err = c.CLI(ctx, followers[0], "cluster", "evict", leader.Name, "--stolen", "--accept-risk", "lose-quorum")
-	check(err)
+	testkit.NoError(t, err)
 	await("the revocation", func() bool { return ca.DB.GetRevokedCertificateByDER(old.Raw) != nil })
 	if leaf, err := connect(followers[1], mailHost); err != nil || slices.Equal(leaf.RawSubjectPublicKeyInfo, old.RawSubjectPublicKeyInfo) {
 		t.Errorf("the stolen key is still served: %v", err)

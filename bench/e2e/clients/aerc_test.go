@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // aerc exports the whole folder; it comes back by itself after the kill and is
@@ -81,9 +83,7 @@ func mbox(s *seat, name string) [][]byte {
 	if os.IsNotExist(err) {
 		return nil
 	}
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	var out [][]byte
 	at := fromLine.FindAllIndex(b, -1)
 	for i, m := range at {

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain/acme/acmetest"
 )
@@ -27,14 +28,8 @@ func TestAutomaticSetup(t *testing.T) {
 	need(t, "nginx", "unshare", "fetchmail", "offlineimap", "thunderbird")
 	ctx, cancel := context.WithTimeout(t.Context(), playTime)
 	defer cancel()
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	free, err := ports.Free(5)
-	check(err)
+	testkit.NoError(t, err)
 	port := func(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
 	front, plain, secure, closed, control := free[0], free[1], free[2], free[3], free[4]
 	names := []string{"node1.altmail.example", "mail.altmail.example", "mta-sts.altmail.example", "autoconfig.altmail.example", "autoconfig.customer.example"}
@@ -43,7 +38,7 @@ func TestAutomaticSetup(t *testing.T) {
 	s := &seat{T: t, ctx: ctx, dir: t.TempDir(), h: &house{ca: ca.RootFile}, account: lab.Account{Address: "anna@customer.example", Password: "long-enough-secret"}}
 
 	guide, err := os.ReadFile("../../../docs/certificates.md")
-	check(err)
+	testkit.NoError(t, err)
 	site := strings.NewReplacer("listen 80", "listen "+front, "127.0.0.1:8080", plain).Replace(string(regexp.MustCompile(`(?ms)^server \{.*?^\}`).Find(guide)))
 	conf := "daemon off; master_process off; pid nginx.pid; events {} http { access_log off;"
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
@@ -53,30 +48,30 @@ func TestAutomaticSetup(t *testing.T) {
 
 	dir := t.TempDir()
 	bin, err := lab.Build(ctx, dir)
-	check(err)
+	testkit.NoError(t, err)
 	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 1, Plain: true, MailGroups: 1, Settings: func(string) string {
 		return fmt.Sprintf("[provider]\ndomain = 'altmail.example'\n[acme]\ndirectory = %q\n[outbound]\nresolver = %q\nca_file = %q\nloopback_only = true\n[web]\nplain = [%q]\nlisten = [%q]\n",
 			ca.Directory, zone.Addr, ca.RootFile, plain, secure)
 	}}.Start(ctx)
-	check(err)
+	testkit.NoError(t, err)
 	s.h.Cluster = c
 	node := c.Nodes[0]
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(node.Log(40))
 		}
-		check(c.Stop())
+		testkit.NoError(t, c.Stop())
 	})
-	check(c.AddAccount(ctx, node, s.account))
+	testkit.NoError(t, c.AddAccount(ctx, node, s.account))
 	s.until(2*time.Minute, "the certificates do not arrive", func() bool {
 		out, _, err := c.CLI(ctx, node, "certificate", "list")
 		return err == nil && strings.Count(out, " valid ") == len(names)
 	})
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+front+"/.well-known/mta-sts.txt", nil)
-	check(err)
+	testkit.NoError(t, err)
 	request.Host = "mta-sts.customer.example"
 	response, err := http.DefaultClient.Do(request)
-	check(err)
+	testkit.NoError(t, err)
 	defer response.Body.Close()
 	if policy, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(policy), "mx: mail.altmail.example") {
 		t.Errorf("the policy through nginx: %q, %v", policy, err)
@@ -144,5 +139,5 @@ return [server.username, server.hostname ?? server.hostName, server.port, out.us
 		t.Errorf("Thunderbird set up %q, want %q", got, want)
 	}
 	m.js(nil, `Services.startup.quit(Ci.nsIAppStartup.eForceQuit);`)
-	check(p.end())
+	testkit.NoError(t, p.end())
 }

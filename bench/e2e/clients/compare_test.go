@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // lf is a message as clients keep it on Unix.
@@ -100,9 +101,7 @@ func (s *seat) files(patterns ...string) [][]byte {
 		if errors.Is(err, os.ErrNotExist) {
 			continue // a running client has moved it
 		}
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		out = append(out, b)
 	}
 	return out
@@ -114,9 +113,7 @@ func (s *seat) paths(patterns ...string) []string {
 	var out []string
 	for _, p := range patterns {
 		got, err := filepath.Glob(filepath.Join(s.dir, p))
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		out = append(out, got...)
 	}
 	slices.Sort(out)

@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // playTime is how long a client may take foreverything, but for large mailboxes.
@@ -196,9 +197,7 @@ func (s *seat) expungeElsewhere(uid uint32) {
 	if _, err := cl.Select("INBOX", nil).Wait(); err != nil {
 		s.Fatal(err)
 	}
-	if err := cl.UIDExpunge(imap.UIDSetNum(imap.UID(uid))).Close(); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, cl.UIDExpunge(imap.UIDSetNum(imap.UID(uid))).Close())
 }
 
 // deliver hands a message in at another node.
@@ -226,9 +225,7 @@ func (s *seat) middle(held <-chan struct{}, p *process) {
 // fall returns when the node the client talks to has been killed.
 func (s *seat) fall() {
 	s.Helper()
-	if err := s.h.fall.await(s.ctx); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, s.h.fall.await(s.ctx))
 }
 
 // until polls a condition that must come true.
@@ -251,12 +248,8 @@ func (s *seat) soon(within time.Duration, cond func() bool) bool {
 func (s *seat) file(name, text string) string {
 	s.Helper()
 	path := filepath.Join(s.dir, name)
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		s.Fatal(err)
-	}
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, os.MkdirAll(filepath.Dir(path), 0o700))
+	testkit.NoError(s, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
@@ -264,9 +257,7 @@ func (s *seat) file(name, text string) string {
 func (s *seat) mkdir(name string) string {
 	s.Helper()
 	path := filepath.Join(s.dir, name)
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, os.MkdirAll(path, 0o700))
 	return path
 }
 
@@ -281,9 +272,7 @@ func (s *seat) told(more map[string]any) string {
 		all[k] = v
 	}
 	b, err := json.Marshal(all)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	return s.file("told.json", string(b))
 }
 
@@ -322,9 +311,7 @@ func (s *seat) start(name string, args ...string) *process {
 	cmd := s.command(name, args...)
 	p := &process{done: make(chan struct{})}
 	cmd.Stdout, cmd.Stderr = &p.out, &p.out
-	if err := cmd.Start(); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, cmd.Start())
 	go func() {
 		p.err = cmd.Wait()
 		close(p.done)
@@ -379,9 +366,7 @@ func (s *seat) failed(p *process) {
 func script(s *seat, name string) string {
 	s.Helper()
 	path, err := filepath.Abs(filepath.Join("testdata", name))
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	return path
 }
 

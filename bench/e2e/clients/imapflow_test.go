@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-imap/v2"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // imapflow reads with CONDSTORE, QRESYNC and COMPRESS. After the kill it reconnects
@@ -17,17 +19,13 @@ import (
 func imapflow(s *seat) {
 	for _, name := range []string{"package.json", "flow.mjs"} {
 		b, err := os.ReadFile(filepath.Join("testdata", "imapflow", name))
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		s.file("flow/"+name, string(b))
 	}
 	s.run("npm", "install", "--prefix", "flow", "--no-package-lock", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error")
 	held := s.relay.hold(60 << 10)
 	changed, err := json.Marshal(map[string]uint32{"gone": s.want[1].UID, "flagged": s.want[4].UID})
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	p := s.start("node", "flow/flow.mjs", s.told(nil))
 	s.middle(held, p)
 	// It waits for a word before it comes back.

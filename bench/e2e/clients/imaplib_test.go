@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // imaplib reads with Python's library, over two connections, then writes.
@@ -22,9 +23,7 @@ func imaplib(s *seat) {
 		Breaks   int
 		Validity uint32
 	}
-	if err := json.Unmarshal(p.out.Bytes(), &said); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, json.Unmarshal(p.out.Bytes(), &said))
 	if said.Breaks == 0 || said.Validity != s.validity {
 		s.Errorf("%+v, validity was %d", said, s.validity)
 	}

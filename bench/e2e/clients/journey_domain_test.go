@@ -13,6 +13,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	labclient "altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -67,7 +68,7 @@ func (j *journey) readRecords() (lines []string) {
 	rows, err := chromedp.Run(j.browser.ctx, chromedp.Evaluate[[][]string](
 		`[...document.querySelectorAll("section > .records tr:has(td)")].map(row => [
 			...[...row.querySelectorAll("b,code")].map(e => e.innerText), row.innerText.match(/Priority (\d+)/)?.[1] ?? ""])`))
-	j.check(err)
+	testkit.NoError(j, err)
 	for _, row := range rows {
 		kind, name, value, priority := row[0], row[1], row[2], row[3]
 		if kind == "TXT" {
@@ -86,20 +87,20 @@ func composeLetter(from, to, subject string) []byte {
 // submitMail logs in with one of the customer's addresses, and sends from it.
 func (j *journey) submitMail(from, to, subject string) {
 	sender := labclient.Sender{Address: from, Password: j.customer.Password}
-	j.check(labclient.Dialer{Timeout: journeyWait}.Submit(j.ctx, j.h.Nodes[1].Submission, sender, to, composeLetter(from, to, subject)))
+	testkit.NoError(j, labclient.Dialer{Timeout: journeyWait}.Submit(j.ctx, j.h.Nodes[1].Submission, sender, to, composeLetter(from, to, subject)))
 }
 
 func (j *journey) deliverMail(to, subject string) {
-	j.check(labclient.Deliver(j.h.Nodes[2].SMTP, false, friend, []string{to}, composeLetter(friend, to, subject), journeyWait)[0].Err)
+	testkit.NoError(j, labclient.Deliver(j.h.Nodes[2].SMTP, false, friend, []string{to}, composeLetter(friend, to, subject), journeyWait)[0].Err)
 }
 
 func (j *journey) expectSubject(folder, subject string) {
 	c := j.dialIMAP(j.h.Nodes[0].IMAPS, journeyMailHost, j.customer)
 	defer c.Close()
 	_, err := c.Select(folder, nil).Wait()
-	j.check(err)
+	testkit.NoError(j, err)
 	found, err := c.Search(&imap.SearchCriteria{Header: []imap.SearchCriteriaHeaderField{{Key: "Subject", Value: subject}}}, nil).Wait()
-	j.check(err)
+	testkit.NoError(j, err)
 	if n := len(found.AllSeqNums()); n != 1 {
 		j.Fatalf("%s has %q %d times", folder, subject, n)
 	}
@@ -123,13 +124,13 @@ func (s mailSink) Data(r io.Reader) error {
 func (j *journey) receiveAtOldProvider() mailSink {
 	sink := make(mailSink, 16)
 	listener, err := j.dovecot.Listen(j.dovecot.Addr.String() + ":25")
-	j.check(err)
+	testkit.NoError(j, err)
 	server := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return sink, nil }))
 	ended := make(chan error, 1)
 	go func() { ended <- server.Serve(listener) }()
 	j.Cleanup(func() {
-		j.check(server.Close())
-		j.check(<-ended)
+		testkit.NoError(j, server.Close())
+		testkit.NoError(j, <-ended)
 	})
 	return sink
 }

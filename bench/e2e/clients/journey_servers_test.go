@@ -18,18 +18,19 @@ import (
 	labclient "altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/lan"
 	labprocess "altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // startServer runs a program on a host until the test ends.
 func (s *seat) startServer(host *lan.Host, name string, args ...string) *labprocess.Process {
 	path := filepath.Join(s.dir, name)
 	p, err := labprocess.StartWith(s.ctx, path+".pid", path+".log", exec.Command(name, args...), host.Start)
-	s.check(err)
+	testkit.NoError(s, err)
 	s.Cleanup(func() {
 		if s.Failed() {
 			s.Logf("--- %s\n%s", name, labprocess.LastLines(p.Log, 15))
 		}
-		s.check(p.Stop(context.Background()))
+		testkit.NoError(s, p.Stop(context.Background()))
 	})
 	return p
 }
@@ -63,7 +64,7 @@ zone:
 
 func (s *seat) startNameServer(network *lan.Network) *nameServer {
 	host, err := network.AddHost("nsd")
-	s.check(err)
+	testkit.NoError(s, err)
 	n := &nameServer{Host: host, s: s}
 	n.writeZone()
 	n.process = s.startServer(host, "nsd", "-d", "-c", s.file("nsd.conf", fmt.Sprintf(nsdConfig, s.dir, host.Addr)))
@@ -80,7 +81,7 @@ func (n *nameServer) addRecords(format string, args ...any) {
 func (n *nameServer) setRecords(records string) {
 	n.records = records
 	n.writeZone()
-	n.s.check(n.process.Signal(syscall.SIGHUP))
+	testkit.NoError(n.s, n.process.Signal(syscall.SIGHUP))
 	n.awaitZone()
 }
 
@@ -89,12 +90,12 @@ func (n *nameServer) writeZone() {
 	const head = "$TTL 1\n. SOA ns.example. root.example. %d 300 60 3600 1\n. NS ns.example.\nns.example. A %s\n"
 	path := n.s.file("root.zone", fmt.Sprintf(head, n.serial, n.Addr)+n.records)
 	// NSD reads the file only if its time has changed.
-	n.s.check(os.Chtimes(path, time.Time{}, time.Now().Add(time.Duration(n.serial)*time.Second)))
+	testkit.NoError(n.s, os.Chtimes(path, time.Time{}, time.Now().Add(time.Duration(n.serial)*time.Second)))
 }
 
 func (n *nameServer) awaitZone() {
 	n.s.until(time.Minute, "the new zone", func() bool {
-		n.s.check(n.process.Ended())
+		testkit.NoError(n.s, n.process.Ended())
 		reply, err := wire.Exchange(new(wire.Msg).SetQuestion(".", wire.TypeSOA), n.Addr.String()+":53")
 		return err == nil && len(reply.Answer) == 1 && reply.Answer[0].(*wire.SOA).Serial == n.serial
 	})
@@ -144,20 +145,20 @@ namespace inbox {
 // startDovecot serves oldAccount with its mail, on a new host.
 func (s *seat) startDovecot(network *lan.Network, ca *lab.Certificate) *lan.Host {
 	host, err := network.AddHost("dovecot")
-	s.check(err)
+	testkit.NoError(s, err)
 	certificate, err := ca.Issue(oldHost)
-	s.check(err)
+	testkit.NoError(s, err)
 	dir, err := os.MkdirTemp("", "dovecot") // Dovecot's users cannot enter the test's directory
-	s.check(err)
-	s.Cleanup(func() { s.check(os.RemoveAll(dir)) })
-	s.check(os.WriteFile(dir+"/users", []byte(oldAccount.Address+":{PLAIN}"+oldAccount.Password+"\n"), 0o600))
+	testkit.NoError(s, err)
+	s.Cleanup(func() { testkit.NoError(s, os.RemoveAll(dir)) })
+	testkit.NoError(s, os.WriteFile(dir+"/users", []byte(oldAccount.Address+":{PLAIN}"+oldAccount.Password+"\n"), 0o600))
 	s.writeOldMail(dir + "/mail")
 	s.run("chmod", "a+rX", dir, dir+"/users")
 	s.run("chown", "-R", "mail:mail", dir+"/mail")
 	config := fmt.Sprintf(dovecotConfig, dir, host.Addr, certificate.CertFile, certificate.KeyFile)
 	p := s.startServer(host, "dovecot", "-F", "-c", s.file("dovecot.conf", config))
 	s.until(time.Minute, "the start of Dovecot", func() bool {
-		s.check(p.Ended())
+		testkit.NoError(s, p.Ended())
 		conn, err := net.Dial("tcp", host.Addr.String()+":993")
 		return err == nil && conn.Close() == nil
 	})
@@ -168,9 +169,9 @@ func (s *seat) startDovecot(network *lan.Network, ca *lab.Certificate) *lan.Host
 func (s *seat) writeOldMail(maildir string) {
 	for _, folder := range oldFolders {
 		for _, part := range []string{"cur", "new", "tmp"} {
-			s.check(os.MkdirAll(filepath.Join(maildir, folder.dir, part), 0o700))
+			testkit.NoError(s, os.MkdirAll(filepath.Join(maildir, folder.dir, part), 0o700))
 		}
-		s.check(os.WriteFile(filepath.Join(maildir, folder.dir, "dovecot-keywords"), []byte("0 $Forwarded\n1 work\n"), 0o600))
+		testkit.NoError(s, os.WriteFile(filepath.Join(maildir, folder.dir, "dovecot-keywords"), []byte("0 $Forwarded\n1 work\n"), 0o600))
 	}
 	flags := []string{"", "S", "RS", "FS", "Sa", "DSb", "T"}
 	const distinct = oldMessages - 50
@@ -183,7 +184,7 @@ func (s *seat) writeOldMail(maildir string) {
 		date := time.Date(2015, 1, 1, 0, 0, 0, 0, time.UTC).Add(time.Duration(i) * 50_001 * time.Second)
 		name := fmt.Sprintf("%d.M%d.old:2,%s", date.Unix(), i, flags[i%len(flags)])
 		path := filepath.Join(maildir, oldFolders[i%len(oldFolders)].dir, "cur", name)
-		s.check(os.WriteFile(path, labclient.Octets(fmt.Sprint("old", text), size), 0o600))
-		s.check(os.Chtimes(path, date, date))
+		testkit.NoError(s, os.WriteFile(path, labclient.Octets(fmt.Sprint("old", text), size), 0o600))
+		testkit.NoError(s, os.Chtimes(path, date, date))
 	}
 }

@@ -25,7 +25,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/namespace"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -50,9 +50,7 @@ func TestCustomerMovesIn(t *testing.T) {
 	need(t, "chromium", "dovecot", "nsd", "opendkim", "unshare", "ip")
 	// The build may download modules, which it cannot do in the namespace.
 	bin, err := lab.Build(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Setenv("ALTMAIL_BIN", bin)
 	if !namespace.Enter(t) {
 		return
@@ -75,9 +73,9 @@ func startJourney(t *testing.T) *journey {
 		customer: lab.Account{Address: "erika@" + journeyDomain, Password: pagePassword},
 	}
 	network, err := lan.OpenPublic(1, slog.New(slog.DiscardHandler))
-	j.check(err)
+	testkit.NoError(t, err)
 	j.ca, err = lab.NewAuthority(j.dir)
-	j.check(err)
+	testkit.NoError(t, err)
 	j.names = j.startNameServer(network)
 	j.dovecot = j.startDovecot(network, j.ca)
 	j.names.addRecords("%s A %s", oldHost, j.dovecot.Addr)
@@ -90,9 +88,9 @@ func startJourney(t *testing.T) *journey {
 func (j *journey) startNodes(network *lan.Network) {
 	dir := j.TempDir()
 	bin, err := lab.Build(j.ctx, dir)
-	j.check(err)
+	testkit.NoError(j, err)
 	certificate, err := j.ca.Issue(journeyMailHost, "*."+journeyDomain)
-	j.check(err)
+	testkit.NoError(j, err)
 	settings := fmt.Sprintf("[provider]\ndomain = %q\nunchecked_domains = [%[1]q]\n[outbound]\nresolver = '%s:53'\nca_file = %q\n",
 		journeyDomain, j.names.Addr, j.ca.CertFile)
 	j.h.Cluster, err = lab.Launch{
@@ -107,17 +105,17 @@ func (j *journey) startNodes(network *lan.Network) {
 		Addresses:  func(n *lab.Node) []string { return []string{n.Host.Addr.String()} },
 		Settings:   func(string) string { return settings },
 	}.Start(j.ctx)
-	j.check(err)
+	testkit.NoError(j, err)
 	j.Cleanup(func() {
 		for _, n := range j.h.Nodes {
 			if j.Failed() {
 				j.Logf("--- %s\n%s", n.Name, n.Log(20))
 			}
 		}
-		j.check(j.h.Stop())
+		testkit.NoError(j, j.h.Stop())
 	})
 	records, _, err := j.h.CLI(j.ctx, j.h.Nodes[0], "domain", "dns", journeyDomain, "--no-soa")
-	j.check(err)
+	testkit.NoError(j, err)
 	j.names.addRecords("%s", records)
 }
 
@@ -125,7 +123,7 @@ func (j *journey) startNodes(network *lan.Network) {
 func (j *journey) openShop() {
 	run := func(stdin string, args ...string) {
 		_, err := j.h.Pipe(j.ctx, j.h.Nodes[0], stdin, args...)
-		j.check(err)
+		testkit.NoError(j, err)
 	}
 	j.h.StripeSecret = "whsec_of_the_customers_journey"
 	run(j.h.StripeSecret, "billing", "enable", "--secret-file", "-")
@@ -154,12 +152,12 @@ func (j *journey) bringMail() {
 	j.awaitImport("is being copied")
 	b.expectText(fmt.Sprintf("of %d messages", oldMessages))
 	worker := j.findWorker()
-	j.check(worker.Kill())
+	testkit.NoError(j, worker.Kill())
 	j.limitOldServer(slow)
 	j.findWorker() // another node takes over while that one is down
 	j.limitOldServer(lan.Rule{})
-	j.check(j.h.Serve(j.ctx, worker))
-	j.check(j.h.WaitHealthy(j.ctx, worker, len(j.h.Nodes)))
+	testkit.NoError(j, j.h.Serve(j.ctx, worker))
+	testkit.NoError(j, j.h.WaitHealthy(j.ctx, worker, len(j.h.Nodes)))
 	j.awaitImport("has finished")
 	if copied := b.read("#copied"); copied != fmt.Sprint(oldMessages) {
 		j.Errorf("the page counts %s copies", copied)
@@ -183,12 +181,12 @@ func (j *journey) bringMail() {
 // startImport fills and sends the form with the keyboard. The Tab key selects the text of a field.
 func (j *journey) startImport(server string, a lab.Account) {
 	b := j.browser
-	j.check(chromedp.Do(b.ctx, chromedp.Focus(chromedp.CSS("[name=server]")),
+	testkit.NoError(j, chromedp.Do(b.ctx, chromedp.Focus(chromedp.CSS("[name=server]")),
 		chromedp.KeyEvent("\t", chromedp.KeyModifiers(kb.ModifierShift)),
 		chromedp.KeyEvent("\t", chromedp.KeyModifiers(kb.ModifierShift)),
 		chromedp.KeyEvent(j.customer.Password+"\t"+a.Address+"\t"+server+"\t"+a.Password)))
 	r, err := chromedp.RunResponse(b.ctx, chromedp.KeyEvent("\r"))
-	j.check(err)
+	testkit.NoError(j, err)
 	if r.Status != http.StatusOK {
 		j.Fatalf("the import does not start: %s", b.read("main"))
 	}
@@ -199,7 +197,7 @@ func (j *journey) awaitImport(text string) {
 	b := j.browser
 	reload := chromedp.Navigate("https://" + j.h.Nodes[0].Web + "/account/import?refresh=off")
 	shown := ""
-	isShown := waittest.Poll(journeyWait, time.Second, func() bool {
+	isShown := testkit.Poll(journeyWait, time.Second, func() bool {
 		if _, err := chromedp.RunResponse(b.ctx, reload); err != nil { // the page may just have reloaded itself
 			shown = err.Error()
 			return false
@@ -247,12 +245,12 @@ func (j *journey) findWorker() (worker *lab.Node) {
 // dialIMAP logs in with TLS at a server that has a certificate for name.
 func (j *journey) dialIMAP(address, name string, a lab.Account) *imapclient.Client {
 	authority, err := os.ReadFile(j.ca.CertFile)
-	j.check(err)
+	testkit.NoError(j, err)
 	config := &tls.Config{ServerName: name, RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(authority)
 	c, err := imapclient.DialTLS(address, &imapclient.Options{TLSConfig: config})
-	j.check(err)
-	j.check(c.Login(a.Address, a.Password).Wait())
+	testkit.NoError(j, err)
+	testkit.NoError(j, c.Login(a.Address, a.Password).Wait())
 	return c
 }
 
@@ -265,11 +263,11 @@ type folderContent struct {
 
 func (j *journey) readFolder(c *imapclient.Client, name string) (f folderContent) {
 	box, err := c.Select(name, &imap.SelectOptions{ReadOnly: true, CondStore: true}).Wait()
-	j.check(err)
+	testkit.NoError(j, err)
 	f.state = fmt.Sprint(box.UIDValidity, box.UIDNext, box.HighestModSeq, box.NumMessages)
 	items := &imap.FetchOptions{Flags: true, InternalDate: true, RFC822Size: true, BodySection: []*imap.FetchItemBodySection{{Peek: true}}}
 	all, err := c.Fetch(imap.SeqSet{{Start: 1, Stop: 0}}, items).Collect()
-	j.check(err)
+	testkit.NoError(j, err)
 	for _, m := range all {
 		raw := m.BodySection[0].Bytes
 		if bytes.Contains(raw, []byte("\r\nAuto-Submitted: ")) {

@@ -11,15 +11,16 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // tabTo presses Tab until the link or button with a text, or the field with a name, has the focus.
 func (b *chromium) tabTo(name string) {
 	b.s.Helper()
 	for range 60 {
-		b.s.check(chromedp.Do(b.ctx, chromedp.KeyEvent("\t")))
+		testkit.NoError(b.s, chromedp.Do(b.ctx, chromedp.KeyEvent("\t")))
 		focused, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](`(e => e.name || e.text || e.value || "")(document.activeElement)`))
-		b.s.check(err)
+		testkit.NoError(b.s, err)
 		if focused == name {
 			return
 		}
@@ -34,7 +35,7 @@ func (b *chromium) sendByKeyboard(link string, fields ...string) {
 	b.load(link, chromedp.KeyEvent("\r"))
 	for pair := range slices.Chunk(fields, 2) {
 		b.tabTo(pair[0])
-		b.s.check(chromedp.Do(b.ctx, chromedp.KeyEvent(pair[1])))
+		testkit.NoError(b.s, chromedp.Do(b.ctx, chromedp.KeyEvent(pair[1])))
 	}
 	b.load(link+" sent", chromedp.KeyEvent("\r"))
 }
@@ -46,14 +47,14 @@ func (b *chromium) settleByKeyboard(a lab.Account) {
 	b.sendByKeyboard("Filters", "field", "su", "text", "welcome", "folder", "Friends", "flag", " ", "password", a.Password)
 	b.expectText("The subject contains welcome", "move to Friends, flag")
 	_, err := faults.Deliver(b.s.h.Nodes[1].SMTP, a.Address, []byte(welcome))
-	b.s.check(err)
+	testkit.NoError(b.s, err)
 	b.s.awaitMail(a, "Friends", "Subject: welcome")
 }
 
 // awaitMail waits until a mailbox has a message with a text.
 func (s *seat) awaitMail(a lab.Account, mailbox, text string) {
 	s.Helper()
-	s.check(s.h.Wait(s.ctx, func() (bool, error) {
+	testkit.NoError(s, s.h.Wait(s.ctx, func() (bool, error) {
 		reader, err := faults.Dial(s.h.Nodes[0], a)
 		if err != nil {
 			return false, err

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/bench/e2e/corpus"
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/perf/peers"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -99,21 +100,15 @@ func checkLibraries(t *testing.T, raws [][]byte) {
 func (s *seat) receiveGlobalBounce() {
 	// Postfix's own user must reach the directory.
 	dir, err := os.MkdirTemp("", "postfix")
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	defer os.RemoveAll(dir)
-	if err := os.Chmod(dir, 0o755); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, os.Chmod(dir, 0o755))
 	settings := "transport_maps = inline:{ {far.example = error:5.1.1 no such user} }\n" +
 		"smtpd_reject_unlisted_recipient = no\n" +
 		"default_transport = lmtp:inet:" + s.h.Nodes[0].LMTP + "\n" +
 		"queue_run_delay = 1s\nminimal_backoff_time = 1s\nmaximal_backoff_time = 1s"
 	postfix, err := peers.StartSatellite(s.ctx, dir, settings, "127.0.0.1 localhost\n")
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	defer func() {
 		if err := postfix.Stop(context.Background()); err != nil {
 			s.Error(err)
@@ -121,9 +116,7 @@ func (s *seat) receiveGlobalBounce() {
 	}()
 	// SendMail uses SMTPUTF8 if the server offers it.
 	raw := "From: " + s.account.Address + "\r\nTo: åsa@far.example\r\nSubject: Räkning\r\n\r\nHej!\r\n"
-	if err := smtp.SendMail(postfix.Addr, nil, s.account.Address, []string{"åsa@far.example"}, []byte(raw)); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, smtp.SendMail(postfix.Addr, nil, s.account.Address, []string{"åsa@far.example"}, []byte(raw)))
 	hasArrived := s.soon(2*time.Minute, func() bool {
 		_, inbox := s.look("INBOX")
 		return len(inbox) > 0 && bytes.Contains(inbox[0].Raw, []byte("Content-Type: message/global\r\n"))
@@ -174,9 +167,7 @@ func listByJavaMail(s *seat) []string {
 // before its FETCH, as it does during an election.
 func (s *seat) runLister(name string, args ...string) []string {
 	_, port, err := net.SplitHostPort(s.h.Nodes[0].IMAPS)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	var out []byte
 	s.until(3*time.Minute, name+" does not open INBOX", func() bool {
 		cmd := s.command(name, append(args, port, s.account.Address)...)
@@ -201,9 +192,7 @@ func listByGoIMAP(s *seat) []string {
 	})
 	items := imap.FetchOptions{Envelope: true, BodyStructure: &imap.FetchItemBodyStructure{Extended: true}}
 	fetched, err := cl.Fetch(imap.SeqSet{{Start: 1}}, &items).Collect()
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	var lines []string
 	for _, m := range fetched {
 		lines = append(lines, fmt.Sprintf("%t %s", m.Envelope.Subject != "", formatFetchedPart(m.BodyStructure)))

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/bench/e2e/outbound"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var thunderbirdMessages = flag.Int("thunderbird", 600, "messages that Thunderbird syncs")
@@ -99,36 +100,26 @@ func open(t *testing.T, names []string) *house {
 	defer cancel()
 	dir := t.TempDir()
 	bin, err := lab.Build(ctx, dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// As in a real cluster, all nodes share one certificate, and clients check it.
 	ca, err := lab.NewAuthority(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	cert, err := ca.Issue("localhost", "127.0.0.1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	smarthost := outbound.StartMX(t, "127.0.0.1:0", nil, nil)
 	further := map[string][]string{}
 	c, err := lab.Launch{
 		Bin: bin, Dir: dir, Nodes: 3, Plain: true, CertFile: cert.CertFile, KeyFile: cert.KeyFile,
 		Settings: func(node string) string {
 			free, err := ports.Free(3)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			further[node] = free
 			return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = 'none'\nretry = ['1s']\n", smarthost.Addr) +
 				fmt.Sprintf("[pop3]\nlisten = [%q]\n[pop3s]\nlisten = [%q]\n", free[0], free[1]) +
 				fmt.Sprintf("[managesieve]\nlisten = [%q]\n", free[2])
 		},
 	}.Start(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, n := range c.Nodes {
@@ -150,9 +141,7 @@ func open(t *testing.T, names []string) *house {
 	}
 	for _, name := range names {
 		a := lab.Account{Address: strings.ToLower(name) + "@altmail.example", Password: hex.EncodeToString(raw[:])}
-		if err := c.AddAccount(ctx, c.Nodes[0], a); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, c.AddAccount(ctx, c.Nodes[0], a))
 		h.accounts[name] = a
 	}
 	h.fall = newFall(h)
@@ -165,9 +154,7 @@ func (h *house) settle(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
-	if err := h.fall.restore(ctx); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, h.fall.restore(ctx))
 	if err := h.Compare(ctx, h.Nodes[0]); err != nil {
 		t.Error(err)
 	}

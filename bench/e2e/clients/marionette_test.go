@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // marionette drives a program of Mozilla's over the protocol of that name:
@@ -47,9 +49,7 @@ func (s *seat) drive(p *process, port int) *marionette {
 	m.call("Marionette:SetContext", map[string]any{"value": "chrome"})
 	var windows []string
 	s.until(time.Minute, "no window opens", func() bool {
-		if err := json.Unmarshal(m.call("WebDriver:GetWindowHandles", nil), &windows); err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, json.Unmarshal(m.call("WebDriver:GetWindowHandles", nil), &windows))
 		return len(windows) > 0
 	})
 	m.call("WebDriver:SwitchToWindow", map[string]any{"handle": windows[0], "focus": false})
@@ -82,9 +82,7 @@ func (m *marionette) call(name string, params any) json.RawMessage {
 		params = struct{}{}
 	}
 	b, err := json.Marshal([]any{0, m.id, name, params})
-	if err != nil {
-		m.s.Fatal(err)
-	}
+	testkit.NoError(m.s, err)
 	if _, err := fmt.Fprintf(m.conn, "%d:%s", len(b), b); err != nil {
 		m.s.Fatal(err)
 	}
@@ -93,9 +91,7 @@ func (m *marionette) call(name string, params any) json.RawMessage {
 		m.s.Fatalf("%s: %v", name, err)
 	}
 	var answer [4]json.RawMessage
-	if err := json.Unmarshal(raw, &answer); err != nil {
-		m.s.Fatal(err)
-	}
+	testkit.NoError(m.s, json.Unmarshal(raw, &answer))
 	if string(answer[2]) != "null" {
 		m.s.Fatalf("%s: %.2000s", name, answer[2])
 	}

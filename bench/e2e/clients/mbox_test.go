@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 	mboxfile "altmail.se/altmail/frontend/migrate/mbox"
 )
@@ -19,21 +20,15 @@ import (
 func writeMbox(t *testing.T, messages []string) string {
 	dir := t.TempDir()
 	w, err := mboxfile.Create(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := w.Mailbox(migrate.Mailbox{Name: "INBOX"}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, w.Mailbox(migrate.Mailbox{Name: "INBOX"}))
 	for i, text := range messages {
 		raw := fmt.Appendf(nil, "From: anna@example.org\r\nSubject: number %d\r\n%s", i, text)
 		if _, _, err := w.Message(&migrate.Message{UID: uint32(i + 1), Date: time.Now(), Raw: raw}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := w.Close(nil); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Close(nil))
 	return dir
 }
 
@@ -56,9 +51,7 @@ push '<tag-pattern>~A<enter><tag-prefix><pipe-message>cat >part-$(ls | grep -c p
 	} {
 		cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
 		cmd.Dir = writeMbox(t, messages)
-		if err := os.WriteFile(filepath.Join(cmd.Dir, "muttrc"), []byte(muttrc), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, "muttrc"), []byte(muttrc), 0o600))
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%q", command, err, out)
 		}

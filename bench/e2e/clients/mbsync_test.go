@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/emersion/go-imap/v2"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // tuid is the header line by which mbsync finds its copies again.
@@ -98,9 +100,7 @@ func mbsync(s *seat) {
 		}(),
 		cl.Rename("Work", "Done", nil).Wait(),
 	} {
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 	}
 	sync()
 	want := unix(s.want[:len(s.want)-1])
@@ -113,12 +113,8 @@ func mbsync(s *seat) {
 	// one, which it forgets only on request.
 	cl = s.dial(s.other()) // the first connection may have timed out during the sync
 	defer cl.Close()
-	if err := cl.Rename("Done", "Kept", nil).Wait(); err != nil {
-		s.Fatal(err)
-	}
-	if err := os.RemoveAll(filepath.Join(mail, "Done")); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, cl.Rename("Done", "Kept", nil).Wait())
+	testkit.NoError(s, os.RemoveAll(filepath.Join(mail, "Done")))
 	sync()
 	s.same("Kept/Plans", local("Kept/Plans"), unix(s.want[:2]))
 
@@ -127,24 +123,16 @@ func mbsync(s *seat) {
 	removed := s.paths("mail/INBOX/cur/*", "mail/INBOX/new/*")[:8]
 	for _, path := range removed {
 		b, err := os.ReadFile(path)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		b = tuid.ReplaceAll(b, nil)
 		want = slices.DeleteFunc(want, func(w []byte) bool { return bytes.Equal(w, b) })
-		if err := os.Remove(path); err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, os.Remove(path))
 	}
 	seenPath := s.paths("mail/INBOX/cur/*", "mail/INBOX/new/*")[0]
 	seenText, err := os.ReadFile(seenPath)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	base, _, _ := strings.Cut(filepath.Base(seenPath), ":")
-	if err := os.Rename(seenPath, filepath.Join(mail, "INBOX", "cur", base+":2,RS")); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, os.Rename(seenPath, filepath.Join(mail, "INBOX", "cur", base+":2,RS")))
 	var written [][]byte
 	for _, sub := range []string{"cur", "new", "tmp"} {
 		s.mkdir("mail/Made here/" + sub)
@@ -188,9 +176,7 @@ func flaggedFiles(s *seat, raw []byte, flag string) int {
 	n := 0
 	for _, path := range s.paths("mail/INBOX/cur/*") {
 		b, err := os.ReadFile(path)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		_, flags, _ := strings.Cut(filepath.Base(path), ":2,")
 		if bytes.Equal(tuid.ReplaceAll(b, nil), lf(raw)) && strings.Contains(flags, flag) {
 			n++
@@ -209,8 +195,6 @@ func (s *seat) names(dir string) string {
 		}
 		return err
 	})
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	return b.String()
 }

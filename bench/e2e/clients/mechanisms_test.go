@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDefaultMechanisms lets clients that know SCRAM choose their mechanism, with each kind of
@@ -35,9 +37,7 @@ func TestDefaultMechanisms(t *testing.T) {
 func (s *seat) preparePassword(kind string) {
 	run := func(input string, args ...string) string {
 		out, err := s.h.Pipe(s.ctx, s.h.Nodes[0], input+"\n", args...)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		return strings.TrimSpace(out)
 	}
 	switch kind {

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/emersion/go-imap/v2"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // offlineLine is added by offlineimap to what it uploads without UIDPLUS.
@@ -81,16 +83,12 @@ func offlineimap(s *seat) {
 	path := s.paths("mail/INBOX/cur/*", "mail/INBOX/new/*")[0]
 	for _, p := range s.paths("mail/INBOX/cur/*", "mail/INBOX/new/*") {
 		b, err := os.ReadFile(p)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		if bytes.Equal(b, lf(s.want[5].Raw)) {
 			path = p
 		}
 	}
-	if err := os.Remove(path); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, os.Remove(path))
 	want = slices.DeleteFunc(want, func(w []byte) bool { return bytes.Equal(w, lf(s.want[5].Raw)) })
 	text := "Subject: written here\nMessage-ID: <here@example.org>\n\nlocal\n"
 	s.file("mail/INBOX/new/1.here.host", text)

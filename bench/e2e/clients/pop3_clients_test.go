@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pop3Client is a program that remembers by their UIDLs which messages it has fetched.
@@ -103,9 +104,7 @@ func readWithOthers(s *seat, inbox []faults.Seen) {
 	s.same("curl", s.files("curl/*"), raws(inbox))
 
 	_, port, err := net.SplitHostPort(s.other().POP3)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	s.again("python3", script(s, "pop3.py"), s.told(map[string]any{"port": port}))
 	s.same("poplib", s.files("out/*"), raws(inbox))
 

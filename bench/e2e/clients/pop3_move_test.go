@@ -22,6 +22,7 @@ import (
 	labclient "altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestPOP3Move moves accounts from Dovecot while their POP3 clients leave mail on the
@@ -100,7 +101,7 @@ func newMove(t *testing.T, h *house, n int, format string) *move {
 	m := &move{seat: &seat{T: t, h: h, dir: t.TempDir(), ctx: ctx}, seats: map[string]*seat{}}
 	m.relay = newRelay(t, func() []string { return []string{m.target.Load().POP3S} })
 	m.startDovecot(n, format)
-	m.check(h.AddAccount(ctx, h.Nodes[0], m.account))
+	testkit.NoError(t, h.AddAccount(ctx, h.Nodes[0], m.account))
 	for _, c := range pop3Clients {
 		m.seats[c.name] = m.newSeat(c.name)
 	}
@@ -113,14 +114,14 @@ func newMove(t *testing.T, h *house, n int, format string) *move {
 	var gaps imap.UIDSet
 	for _, raw := range all {
 		uid, _, err := faults.Append(cl, "INBOX", raw)
-		if m.check(err); bytes.Equal(raw, all[0]) {
+		if testkit.NoError(t, err); bytes.Equal(raw, all[0]) {
 			gaps.AddNum(uid)
 		}
 	}
 	_, err := cl.Select("INBOX", nil).Wait()
-	m.check(err)
-	m.check(cl.Store(gaps, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
-	m.check(cl.Expunge().Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, cl.Store(gaps, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
+	testkit.NoError(t, cl.Expunge().Close())
 	m.readDovecot(len(all) - 3)
 	return m
 }
@@ -128,13 +129,6 @@ func newMove(t *testing.T, h *house, n int, format string) *move {
 // formatTwin returns messages that differ in neither header nor size.
 func formatTwin(n int) []byte {
 	return fmt.Appendf(nil, "From: twin@example.org\r\nSubject: twin\r\n\r\n%03d\r\n", n)
-}
-
-func (m *move) check(err error) {
-	m.Helper()
-	if err != nil {
-		m.Fatal(err)
-	}
 }
 
 func (m *move) newSeat(name string) *seat {
@@ -146,15 +140,15 @@ func (m *move) newSeat(name string) *seat {
 func (m *move) startDovecot(n int, format string) {
 	// Dovecot's own users must be able to enter it, which rules out TempDir.
 	dir, err := os.MkdirTemp("", "dovecot-")
-	m.check(err)
-	m.Cleanup(func() { m.check(os.RemoveAll(dir)) })
-	m.check(errors.Join(os.Chmod(dir, 0o755), os.Symlink(m.h.Launch.CertFile, dir+"/cert.pem"), os.Symlink(m.h.Launch.KeyFile, dir+"/key.pem")))
+	testkit.NoError(m, err)
+	m.Cleanup(func() { testkit.NoError(m, os.RemoveAll(dir)) })
+	testkit.NoError(m, errors.Join(os.Chmod(dir, 0o755), os.Symlink(m.h.Launch.CertFile, dir+"/cert.pem"), os.Symlink(m.h.Launch.KeyFile, dir+"/key.pem")))
 	free, err := ports.Free(1)
-	m.check(err)
+	testkit.NoError(m, err)
 	peer := peers.All(peers.Config{Accounts: n + 1, POP3S: free[0], Dovecot: "pop3_uidl_format = " + format + "\n"})["dovecot-maildir"]
 	target, err := peer.Start(m.ctx, dir)
-	m.check(err)
-	m.Cleanup(func() { m.check(peer.Stop(context.Background())) })
+	testkit.NoError(m, err)
+	m.Cleanup(func() { testkit.NoError(m, peer.Stop(context.Background())) })
 	m.account = lab.Account{Address: target.Accounts[n].Address, Password: target.Accounts[n].Password}
 	m.maildirPath = filepath.Join(target.DataDirs[0], m.account.Address, "mail")
 	m.dovecot = &lab.Node{Name: "Dovecot", LMTP: target.Delivery.Addrs[0], IMAPS: peers.IMAPS(peer)[0], POP3S: free[0]}
@@ -165,10 +159,10 @@ func (m *move) startDovecot(n int, format string) {
 func (m *move) storeUIDLs() {
 	path := filepath.Join(m.maildirPath, "dovecot-uidlist")
 	list, err := os.ReadFile(path)
-	m.check(err)
+	testkit.NoError(m, err)
 	list = regexp.MustCompile(`(?m)^3 `).ReplaceAll(list, []byte("3 PFrom-Courier.3/Z "))
 	list = regexp.MustCompile(`(?m)^5 `).ReplaceAll(list, []byte("5 P "))
-	m.check(os.WriteFile(path, list, 0o600))
+	testkit.NoError(m, os.WriteFile(path, list, 0o600))
 	uidls := m.askWithCurl("-X", "UIDL", "pop3s://localhost:"+m.relay.port)
 	if !regexp.MustCompile(`(?s)1 00000002[0-9a-f]{8}\r\n2 From-Courier.3/Z\r\n.*\n4 \d+\.M\d+P`).MatchString(uidls) {
 		m.Fatalf("Dovecot does not list three kinds of UIDL:\n%s\ndovecot-uidlist:\n%s", uidls, list)
@@ -192,11 +186,11 @@ func (m *move) formatNext() []byte {
 
 // deliverToDovecot adds two messages, one of them with the header of an earlier one.
 func (m *move) deliverToDovecot() {
-	m.check(labclient.Deliver(m.dovecot.LMTP, true, "new@example.org", []string{m.account.Address}, m.formatNext(), time.Minute)[0].Err)
+	testkit.NoError(m, labclient.Deliver(m.dovecot.LMTP, true, "new@example.org", []string{m.account.Address}, m.formatNext(), time.Minute)[0].Err)
 	cl := m.dial(m.dovecot)
 	defer cl.Close()
 	_, _, err := faults.Append(cl, "INBOX", formatTwin(m.sent))
-	m.check(err)
+	testkit.NoError(m, err)
 	m.readDovecot(len(m.inbox) + 2)
 }
 

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // relay is the address a client knows: it leads every new connection to a node that
@@ -32,13 +34,10 @@ type relay struct {
 func newRelay(t *testing.T, to func() []string) *relay {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r := &relay{addr: l.Addr().String(), to: to, conns: map[net.Conn]bool{}, left: -1, cutc: make(chan struct{})}
-	if _, r.port, err = net.SplitHostPort(r.addr); err != nil {
-		t.Fatal(err)
-	}
+	_, r.port, err = net.SplitHostPort(r.addr)
+	testkit.NoError(t, err)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -183,9 +182,7 @@ func (r *relay) pass(n int) (int, bool) {
 func TestRelay(t *testing.T) {
 	talk := func(text string) string {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		t.Cleanup(func() { l.Close() })
 		go func() {
 			for {
@@ -202,12 +199,8 @@ func TestRelay(t *testing.T) {
 		return l.Addr().String()
 	}
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := dead.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, dead.Close())
 	targets := []string{dead.Addr().String(), talk("one"), talk("two")}
 	r := newRelay(t, func() []string { return targets })
 	read := func() (string, error) {

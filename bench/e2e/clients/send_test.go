@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/e2e/outbound"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Every client that can send ends its story by sending a message to its own account and
@@ -26,9 +27,7 @@ const (
 func (s *seat) submissionPort() string {
 	s.Helper()
 	_, port, err := net.SplitHostPort(s.other().Submissions)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	return port
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
@@ -91,7 +92,7 @@ func (b *chromium) signUp(a lab.Account) {
 	b.fill("name", name)
 	b.fill("new", a.Password)
 	b.fill("again", a.Password)
-	b.s.check(chromedp.Do(b.ctx, chromedp.Click(chromedp.CSS("[name=terms]"))))
+	testkit.NoError(b.s, chromedp.Do(b.ctx, chromedp.Click(chromedp.CSS("[name=terms]"))))
 	b.follow("Sign up")
 	b.expectText(a.Address+" is reserved for you", "recovery code")
 }
@@ -100,7 +101,7 @@ func (b *chromium) signUp(a lab.Account) {
 func (b *chromium) pay(link string) {
 	b.s.Helper()
 	r, err := chromedp.RunResponse(b.ctx, chromedp.Click(chromedp.Search(fmt.Sprintf(`//a[text()=%q]`, link))))
-	b.s.check(err)
+	testkit.NoError(b.s, err)
 	if r.Status != http.StatusOK {
 		b.s.Fatalf("%s: %s", link, b.read("body"))
 	}
@@ -139,7 +140,7 @@ func (s *seat) checkPending(a lab.Account) {
 		}
 		reader, err := faults.Dial(n, a)
 		if err == nil {
-			s.check(errors.Join(errors.New("IMAP logs in before the payment"), reader.Close()))
+			testkit.NoError(s, errors.Join(errors.New("IMAP logs in before the payment"), reader.Close()))
 		}
 		if !strings.Contains(err.Error(), reason) {
 			s.Errorf("IMAP at %s before the payment: %v", n.Name, err)
@@ -151,13 +152,13 @@ func (s *seat) checkPending(a lab.Account) {
 func (s *seat) checkOpen(a lab.Account) {
 	s.Helper()
 	_, err := faults.Deliver(s.h.Nodes[0].SMTP, a.Address, []byte(welcome))
-	s.check(err)
+	testkit.NoError(s, err)
 	reader, err := faults.Dial(s.h.Nodes[1], a)
-	s.check(err)
+	testkit.NoError(s, err)
 	_, all, err := faults.List(reader, "INBOX")
-	s.check(errors.Join(err, reader.Close()))
+	testkit.NoError(s, errors.Join(err, reader.Close()))
 	if !slices.ContainsFunc(all, func(m faults.Seen) bool { return strings.HasSuffix(string(m.Raw), welcome) }) {
 		s.Errorf("%s lacks its mail after the payment", a.Address)
 	}
-	s.check(s.submitAs(s.h.Nodes[2], a))
+	testkit.NoError(s, s.submitAs(s.h.Nodes[2], a))
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-imap/v2"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // autosync enables background downloads. They stay off during the explicit download,
@@ -109,13 +111,9 @@ folder.addKeywordsToMessages(found, "$label1");
 // startThunderbird starts Thunderbird with an account that leads to the relay, over TLS.
 func (s *seat) startThunderbird() (*process, *marionette) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	port := l.Addr().(*net.TCPAddr).Port
-	if err := l.Close(); err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, l.Close())
 	s.prefs("profile/user.js", map[string]any{
 		"marionette.port":                            port,
 		"mail.serverDefaultStoreContractID":          "@mozilla.org/msgstore/maildirstore;1",
@@ -265,9 +263,7 @@ func (s *seat) prefs(name string, prefs map[string]any) {
 	var b strings.Builder
 	for k, v := range prefs {
 		text, err := json.Marshal(v)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		fmt.Fprintf(&b, "user_pref(%q, %s);\n", k, text)
 	}
 	s.file(name, b.String())
@@ -277,9 +273,7 @@ func (s *seat) prefs(name string, prefs map[string]any) {
 func der64(s *seat, path string) string {
 	s.Helper()
 	b, err := os.ReadFile(path)
-	if err != nil {
-		s.Fatal(err)
-	}
+	testkit.NoError(s, err)
 	block, _ := pem.Decode(b)
 	if block == nil {
 		s.Fatal("no PEM")

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestUndeleteAfterArchiving lets clients that move mail by uploading it archive five messages and
@@ -25,9 +27,7 @@ func TestUndeleteAfterArchiving(t *testing.T) {
 			t.Run(fmt.Sprint(name, "/", archived), func(t *testing.T) {
 				account := h.accounts[name]
 				account.Address = fmt.Sprint(archived, account.Address)
-				if err := h.AddAccount(t.Context(), h.Nodes[0], account); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, h.AddAccount(t.Context(), h.Nodes[0], account))
 				s := h.seat(t, client{name: name, needs: []string{name}, messages: archived + 1})
 				s.account = account
 				s.begin()
@@ -40,9 +40,7 @@ func TestUndeleteAfterArchiving(t *testing.T) {
 func archiveAndUndelete(s *seat, sync func(*seat)) {
 	runVerb := func(verb string, args ...string) string {
 		out, err := s.h.Pipe(s.ctx, s.h.Nodes[0], "", append([]string{"account", verb, s.account.Address}, args...)...)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		return out
 	}
 	runVerb("set", "--undelete", "3d")
@@ -76,16 +74,12 @@ func archiveAndUndelete(s *seat, sync func(*seat)) {
 func archiveAllBut(s *seat, lost []byte) {
 	for i, path := range s.paths("mail/INBOX/cur/*", "mail/INBOX/new/*") {
 		text, err := os.ReadFile(path)
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 		if bytes.Equal(tuid.ReplaceAll(text, nil), lf(lost)) {
 			err = os.Remove(path)
 		} else {
 			err = os.Rename(path, filepath.Join(s.dir, "mail/Archive/cur", fmt.Sprintf("%d.moved.host:2,S", i)))
 		}
-		if err != nil {
-			s.Fatal(err)
-		}
+		testkit.NoError(s, err)
 	}
 }

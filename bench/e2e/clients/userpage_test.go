@@ -23,6 +23,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var screenshots = flag.String("screenshots", "", "folder for pictures of the user's page")
@@ -54,15 +55,15 @@ func TestUserPage(t *testing.T) {
 	dir := t.TempDir()
 	s := &seat{T: t, ctx: ctx, dir: t.TempDir(), h: new(house), cl: client{name: "w3m"}}
 	bin, err := lab.Build(ctx, dir)
-	s.check(err)
+	testkit.NoError(t, err)
 	c, err := lab.StartDemo(ctx, bin, dir+"/demo", 3, "--signup")
-	s.check(err)
-	defer func() { s.check(c.Stop()) }()
+	testkit.NoError(t, err)
+	defer func() { testkit.NoError(t, c.Stop()) }()
 	s.h.Cluster = c
 	run := func(args ...string) string {
 		t.Helper()
 		out, err := c.Pipe(ctx, c.Nodes[0], "", args...)
-		s.check(err)
+		testkit.NoError(t, err)
 		return out
 	}
 	_, domain, _ := strings.Cut(c.Account.Address, "@")
@@ -72,7 +73,7 @@ func TestUserPage(t *testing.T) {
 	browsers, apps := map[string]browser{"anna": graphical, "bo": &w3m{s: s}}, map[string]string{}
 	for user, b := range browsers {
 		var invited struct{ Link string }
-		s.check(json.Unmarshal([]byte(run("account", "add", user+"@"+domain, "--invite", "--plan", "Standard", "--paid-until", "2099-12-31", "--json")), &invited))
+		testkit.NoError(t, json.Unmarshal([]byte(run("account", "add", user+"@"+domain, "--invite", "--plan", "Standard", "--paid-until", "2099-12-31", "--json")), &invited))
 		if !strings.HasPrefix(invited.Link, "https://"+c.Nodes[0].Web) {
 			t.Fatalf("the link is %q", invited.Link)
 		}
@@ -81,50 +82,43 @@ func TestUserPage(t *testing.T) {
 		apps[user] = b.addAppPassword("Phone")
 	}
 
-	s.check(c.Nodes[0].Kill())
+	testkit.NoError(t, c.Nodes[0].Kill())
 	for user, b := range browsers {
-		s.check(c.Wait(ctx, func() (bool, error) {
+		testkit.NoError(t, c.Wait(ctx, func() (bool, error) {
 			_, err := faults.Deliver(c.Nodes[2].SMTP, user+".shops@"+domain, []byte("From: shop@example.org\r\nSubject: order\r\n\r\nIt has shipped.\r\n"))
 			return err == nil, nil
 		}))
 		app := lab.Account{Address: user + "@" + domain, Password: apps[user]}
 		reader, err := faults.Dial(c.Nodes[1], app)
-		s.check(err)
+		testkit.NoError(t, err)
 		if _, all, err := faults.List(reader, "INBOX"); err != nil || len(all) < 2 ||
 			!strings.Contains(string(all[0].Raw), "It has shipped.") || !strings.Contains(string(all[1].Raw), "new access was added") {
 			t.Errorf("%s: the mail about the app password or that to the alias is missing: %v", user, err)
 		}
-		if s.check(reader.Delete("Archive").Wait()); s.submitAs(c.Nodes[1], app) == nil {
+		if testkit.NoError(t, reader.Delete("Archive").Wait()); s.submitAs(c.Nodes[1], app) == nil {
 			t.Errorf("%s: an app password for IMAP logs in to SMTP", user)
 		}
-		s.check(reader.Close())
-		s.check(s.submitAs(c.Nodes[1], lab.Account{Address: app.Address, Password: pagePassword}))
+		testkit.NoError(t, reader.Close())
+		testkit.NoError(t, s.submitAs(c.Nodes[1], lab.Account{Address: app.Address, Password: pagePassword}))
 		b.visitPages(c.Nodes[1])
-	}
-}
-
-func (s *seat) check(err error) {
-	s.Helper()
-	if err != nil {
-		s.Fatal(err)
 	}
 }
 
 // submitAs sends a message to the outside, where it stays queued.
 func (s *seat) submitAs(n *lab.Node, a lab.Account) error {
 	conn, err := tls.Dial("tcp", n.Submissions, &tls.Config{InsecureSkipVerify: true})
-	s.check(err)
+	testkit.NoError(s, err)
 	c, err := smtp.NewClient(conn, "localhost")
-	s.check(err)
+	testkit.NoError(s, err)
 	defer c.Close()
 	if err := c.Auth(smtp.PlainAuth("", a.Address, a.Password, "localhost")); err != nil {
 		return err
 	}
-	s.check(errors.Join(c.Mail(a.Address), c.Rcpt("friend@example.net")))
+	testkit.NoError(s, errors.Join(c.Mail(a.Address), c.Rcpt("friend@example.net")))
 	w, err := c.Data()
-	s.check(err)
+	testkit.NoError(s, err)
 	_, err = fmt.Fprintf(w, "From: %s\r\nSubject: hello\r\n\r\nHello.\r\n", a.Address)
-	s.check(errors.Join(err, w.Close()))
+	testkit.NoError(s, errors.Join(err, w.Close()))
 	return nil
 }
 
@@ -153,7 +147,7 @@ func (b *chromium) load(name string, action chromedp.Action[chromedp.Void]) {
 func (b *chromium) loadWithStatus(name string, action chromedp.Action[chromedp.Void], status int64) {
 	b.s.Helper()
 	r, err := chromedp.RunResponse(b.ctx, action)
-	if b.s.check(err); r.Status != status {
+	if testkit.NoError(b.s, err); r.Status != status {
 		b.s.Fatalf("%s: status %d", name, r.Status)
 	}
 	type viewport struct {
@@ -165,9 +159,9 @@ func (b *chromium) loadWithStatus(name string, action chromedp.Action[chromedp.V
 		viewports = append(viewports, viewport{390, "light"})
 	}
 	for _, v := range viewports {
-		b.s.check(chromedp.Do(b.ctx, chromedp.EmulateViewport(v.width, 600)))
+		testkit.NoError(b.s, chromedp.Do(b.ctx, chromedp.EmulateViewport(v.width, 600)))
 		_, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: v.scheme}}})
-		b.s.check(err)
+		testkit.NoError(b.s, err)
 		flaws, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]string](`[
 				...document.documentElement.scrollWidth > innerWidth ? ["it scrolls sideways"] : [],
 				...innerWidth < 600 && document.querySelector("nav")?.offsetTop < document.querySelector("main").offsetTop ? ["the menu comes first"] : [],
@@ -175,13 +169,13 @@ func (b *chromium) loadWithStatus(name string, action chromedp.Action[chromedp.V
 				...[...document.querySelectorAll("input:not([type=hidden],[type=submit]),select,textarea")].filter(e => !e.labels.length && !e.ariaLabel).map(e => e.name + " has no label"),
 				...performance.getEntriesByType("resource").map(e => e.name).filter(n => !n.startsWith(location.origin)),
 			]`))
-		if b.s.check(err); len(flaws) > 0 {
+		if testkit.NoError(b.s, err); len(flaws) > 0 {
 			b.s.Errorf("%s at %d pixels: %q", name, v.width, flaws)
 		}
 		if *screenshots != "" {
 			picture, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
-			b.s.check(err)
-			b.s.check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%d-%s.png", v.width, name)), picture, 0o644))
+			testkit.NoError(b.s, err)
+			testkit.NoError(b.s, os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%d-%s.png", v.width, name)), picture, 0o644))
 		}
 	}
 }
@@ -192,12 +186,12 @@ func (b *chromium) follow(text string) {
 }
 
 func (b *chromium) fill(field, text string) {
-	b.s.check(chromedp.Do(b.ctx, chromedp.SendKeys(chromedp.CSS("[name="+field+"]"), text)))
+	testkit.NoError(b.s, chromedp.Do(b.ctx, chromedp.SendKeys(chromedp.CSS("[name="+field+"]"), text)))
 }
 
 func (b *chromium) read(selector string) string {
 	text, err := chromedp.Run(b.ctx, chromedp.Text(chromedp.CSS(selector)))
-	b.s.check(err)
+	testkit.NoError(b.s, err)
 	return text
 }
 
@@ -220,7 +214,7 @@ func (b *chromium) addAppPassword(name string) string {
 	b.follow("App passwords")
 	b.fill("name", name)
 	b.fill("password", pagePassword)
-	b.s.check(chromedp.Do(b.ctx, chromedp.Click(chromedp.CSS("[value=smtp]"))))
+	testkit.NoError(b.s, chromedp.Do(b.ctx, chromedp.Click(chromedp.CSS("[value=smtp]"))))
 	b.follow("Add the app password")
 	return b.read("#secret")
 }
@@ -305,7 +299,7 @@ func (b *w3m) visitPages(n *lab.Node) {
 	for _, title := range pageTitles {
 		b.openPage(title)
 		if b.shows("<" + title + " - "); *screenshots != "" {
-			b.s.check(os.WriteFile(filepath.Join(*screenshots, "w3m-"+title+".txt"), []byte(b.text()), 0o644))
+			testkit.NoError(b.s, os.WriteFile(filepath.Join(*screenshots, "w3m-"+title+".txt"), []byte(b.text()), 0o644))
 		}
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var testsWaking = flag.Bool("wake", false, "run TestThunderbirdComesBack")
@@ -34,9 +36,7 @@ func TestThunderbirdComesBack(t *testing.T) {
 			_, m := s.startThunderbird()
 			m.listInbox()
 			s.awaitQuietIdle()
-			if err := sendAway(s); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, sendAway(s))
 			gone := time.Now()
 			s.deliver("From: a@example.org\r\nSubject: afterwards\r\n\r\nnew\r\n")
 			s.until(30*time.Second, "it does not show the new mail", func() bool { return m.inbox().Total > cl.messages })

@@ -4,6 +4,8 @@ import (
 	"reflect"
 	"testing"
 	"testing/fstest"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestReadMessages(t *testing.T) {
@@ -12,9 +14,7 @@ func TestReadMessages(t *testing.T) {
 		"spam-1/1.json":    {Data: []byte("{}")},
 		"easy-ham-1/2.txt": {Data: []byte("From: b@example.org\n\nb\n")},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	want := []Message{
 		{Name: "easy-ham-1/2.txt", Raw: []byte("From: b@example.org\r\n\r\nb\r\n")},
 		{Name: "spam-1/1.txt", Spam: true, Raw: []byte("Subject: a\r\n\r\nFrom here\r\n")},

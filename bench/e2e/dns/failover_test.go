@@ -13,7 +13,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestSilentHost drops all packets of the directory's leader or of a follower, and logs the times.
@@ -101,7 +101,7 @@ func TestRandomFaults(t *testing.T) {
 		switch random.IntN(3) {
 		case 0:
 			t.Logf("%s is paused", victim.Name)
-			w.check(victim.Signal(syscall.SIGSTOP))
+			testkit.NoError(t, victim.Signal(syscall.SIGSTOP))
 		case 1:
 			t.Logf("all links of %s: %s", victim.Name, rule)
 			w.setLinks(victim, rule)
@@ -111,10 +111,10 @@ func TestRandomFaults(t *testing.T) {
 			w.Net.Set(victim.Host, other.Host, rule)
 		}
 		lacksMajority := func() bool { return len(w.primary.listValues(mailHost, wire.TypeA)) < 2 }
-		if waittest.Poll(time.Duration(10+random.IntN(35))*time.Second, 200*time.Millisecond, lacksMajority) {
+		if testkit.Poll(time.Duration(10+random.IntN(35))*time.Second, 200*time.Millisecond, lacksMajority) {
 			t.Fatal("the primary has fewer than two nodes")
 		}
-		w.check(victim.Signal(syscall.SIGCONT))
+		testkit.NoError(t, victim.Signal(syscall.SIGCONT))
 		w.healNetwork()
 	}
 	w.awaitNodes(w.primary, w.Nodes...)
@@ -130,12 +130,12 @@ func TestPreviousVersion(t *testing.T) {
 	w := newWorldOf(t, knot, *previous)
 	start := func(n *lab.Node, bin string) {
 		w.Bin = bin
-		w.check(w.Serve(w.ctx, n))
+		testkit.NoError(t, w.Serve(w.ctx, n))
 		w.Bin = program
-		w.check(w.WaitHealthy(w.ctx, w.Nodes[0], 3))
+		testkit.NoError(t, w.WaitHealthy(w.ctx, w.Nodes[0], 3))
 	}
 	for _, n := range w.Nodes[:2] {
-		w.check(n.Terminate())
+		testkit.NoError(t, n.Terminate())
 		start(n, program)
 	}
 	old := w.Nodes[2]
@@ -144,7 +144,7 @@ func TestPreviousVersion(t *testing.T) {
 	w.runCommand(0, "cluster", "transfer", old.Name)
 	w.awaitCondition("dns_leader_outdated", true)
 	w.deliverMail()
-	w.check(old.Kill())
+	testkit.NoError(t, old.Kill())
 	w.awaitNodes(w.primary, w.Nodes[:2]...)
 	w.awaitCondition("dns_leader_outdated", false)
 	start(old, *previous)

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	wire "github.com/miekg/dns"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestKeys begins with the guide's zones without addresses, and rotates all keys after a theft.
@@ -30,7 +32,7 @@ func (w *world) rotateAfterTheft() {
 		return len(before) == 2
 	})
 
-	w.check(w.Nodes[2].Kill())
+	testkit.NoError(w.t, w.Nodes[2].Kill())
 	w.runCommand(0, "cluster", "evict", w.Nodes[2].Name, "--stolen", "--accept-risk", "lose-quorum")
 	w.awaitCondition("dns_key_stolen", true)
 	w.awaitNodes(w.primary, w.Nodes[:2]...)
@@ -95,18 +97,18 @@ func TestFaultsAndRecovery(t *testing.T) {
 	w.awaitCondition("dns_update_failing", false)
 
 	first := w.Nodes[0]
-	w.check(first.Terminate())
-	w.check(w.Nodes[1].Kill())
-	w.check(w.Nodes[2].Kill())
+	testkit.NoError(t, first.Terminate())
+	testkit.NoError(t, w.Nodes[1].Kill())
+	testkit.NoError(t, w.Nodes[2].Kill())
 	serial := w.readSerial()
 	w.runCommand(0, "cluster", "recover", "--accept-risk", "lose-mail")
-	w.check(w.Serve(w.ctx, first))
+	testkit.NoError(t, w.Serve(w.ctx, first))
 	w.awaitCondition("dns_updates_paused", true)
 	added, err := w.Make(w.ctx, "node4", nil)
-	w.check(err)
+	testkit.NoError(t, err)
 	w.Nodes = append(w.Nodes, added)
-	w.check(w.Join(w.ctx, added, first))
-	w.check(w.WaitHealthy(w.ctx, first, 2))
+	testkit.NoError(t, w.Join(w.ctx, added, first))
+	testkit.NoError(t, w.WaitHealthy(w.ctx, first, 2))
 	w.expectUpdates(serial, 0)
 
 	w.runCommand(0, "domain", "updates", "enable", "--tlsa", "off")

@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // These are the programs, named like the guide's blocks and their folders in /etc.
@@ -34,18 +35,18 @@ type server struct {
 
 func (w *world) newServer(network *lan.Network, program string) *server {
 	host, err := network.AddHost(program)
-	w.check(err)
+	testkit.NoError(w.t, err)
 	return &server{Host: host, program: program, dir: w.t.TempDir()}
 }
 
 func (w *world) writeFile(s *server, name, content string) {
-	w.check(os.WriteFile(filepath.Join(s.dir, name), []byte(content), 0o600))
+	testkit.NoError(w.t, os.WriteFile(filepath.Join(s.dir, name), []byte(content), 0o600))
 }
 
 // quoteGuide returns the first group of a pattern in the guide, with this test's names and folders.
 func (w *world) quoteGuide(pattern string) string {
 	guide, err := os.ReadFile("../../../docs/dns-updates.md")
-	w.check(err)
+	testkit.NoError(w.t, err)
 	match := regexp.MustCompile(pattern).FindSubmatch(guide)
 	if match == nil {
 		w.t.Fatalf("the guide lacks %s", pattern)
@@ -65,9 +66,9 @@ func (w *world) quoteBlock(language string) string {
 // makeKey writes a new key file, which the primary reads at its next start.
 func (w *world) makeKey() {
 	command := w.quoteGuide(`ns1# (.* /etc/` + w.primary.program + `/altmail.key)`)
-	w.check(exec.CommandContext(w.ctx, "sh", "-c", "umask 022; "+command).Run())
+	testkit.NoError(w.t, exec.CommandContext(w.ctx, "sh", "-c", "umask 022; "+command).Run())
 	key, err := os.Stat(filepath.Join(w.primary.dir, "altmail.key"))
-	w.check(err)
+	testkit.NoError(w.t, err)
 	if key.Mode()&0o007 != 0 {
 		w.t.Fatalf("every user can read the key that the guide makes: %v", key.Mode())
 	}
@@ -139,17 +140,17 @@ func (w *world) startServer(s *server) {
 	args := map[string][]string{knot: {"knotd"}, bind: {"named", "-g", "-4", "-n", "1"}, unbound: {"unbound", "-d"}}[s.program]
 	cmd := exec.Command(args[0], append(args[1:], "-c", filepath.Join(s.dir, "config"))...)
 	p, err := process.StartWith(w.ctx, filepath.Join(s.dir, "pid"), filepath.Join(s.dir, "log"), cmd, s.Start)
-	w.check(err)
+	testkit.NoError(w.t, err)
 	s.process = p
 	w.await("the start of "+s.program, func() bool {
-		w.check(p.Ended())
+		testkit.NoError(w.t, p.Ended())
 		return len(s.listValues(mailHost, wire.TypeNSEC)) > 0 && len(s.listValues(keyZone, wire.TypeNSEC)) > 0
 	})
 }
 
 func (w *world) stopServer(s *server) {
 	if s.process != nil {
-		w.check(s.process.Stop(context.Background()))
+		testkit.NoError(w.t, s.process.Stop(context.Background()))
 		s.process = nil
 	}
 }

@@ -24,7 +24,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
 	"altmail.se/altmail/bench/lab/process"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -86,7 +86,7 @@ func newWorldOf(t *testing.T, primary, bin string) *world {
 	t.Cleanup(cancel)
 	w := &world{t: t, ctx: ctx}
 	network, err := lan.Open(rand.Uint64(), slog.New(slog.DiscardHandler))
-	w.check(err)
+	testkit.NoError(t, err)
 	w.primary = w.newServer(network, primary)
 	w.secondary = w.newServer(network, map[string]string{knot: bind, bind: knot}[primary])
 	w.resolver = w.newServer(network, unbound)
@@ -103,7 +103,7 @@ func newWorldOf(t *testing.T, primary, bin string) *world {
 		Addresses:  listAddresses,
 		Settings:   func(string) string { return settings },
 	}.Start(ctx)
-	w.check(err)
+	testkit.NoError(t, err)
 	t.Cleanup(w.stopAll)
 	w.healNetwork()
 	return w
@@ -144,19 +144,12 @@ func (w *world) stopAll() {
 			w.t.Logf("--- %s\n%s", n.Name, n.Log(20))
 		}
 	}
-	w.check(w.Stop())
-}
-
-func (w *world) check(err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	testkit.NoError(w.t, w.Stop())
 }
 
 func (w *world) await(what string, isMet func() bool) {
 	w.t.Helper()
-	if !waittest.Poll(patience, 200*time.Millisecond, isMet) {
+	if !testkit.Poll(patience, 200*time.Millisecond, isMet) {
 		w.t.Fatalf("waited in vain for %s", what)
 	}
 }
@@ -164,7 +157,7 @@ func (w *world) await(what string, isMet func() bool) {
 // awaitSlowly is await for a condition that starts a program.
 func (w *world) awaitSlowly(what string, isMet func() bool) {
 	w.t.Helper()
-	if !waittest.Poll(patience, 2*time.Second, isMet) {
+	if !testkit.Poll(patience, 2*time.Second, isMet) {
 		w.t.Fatalf("waited in vain for %s", what)
 	}
 }
@@ -176,7 +169,7 @@ func (w *world) runCommand(code int, args ...string) (r lab.Result) {
 	w.awaitSlowly("a majority", func() bool {
 		var err error
 		r, err = w.Run(w.ctx, "", append(args, "--config", w.Nodes[0].Config)...)
-		w.check(err)
+		testkit.NoError(w.t, err)
 		return r.Code != 69
 	})
 	if r.Code != code {
@@ -223,7 +216,7 @@ func (w *world) readSerial() int {
 		w.t.Fatal("the primary gives no SOA record")
 	}
 	serial, err := strconv.Atoi(strings.Fields(soa[0])[2])
-	w.check(err)
+	testkit.NoError(w.t, err)
 	return serial
 }
 
@@ -271,7 +264,7 @@ func (w *world) healNetwork() {
 // beginRotation creates DKIM keys and returns the names of their records.
 func (w *world) beginRotation() (names []string) {
 	var zone struct{ Records []struct{ Name string } }
-	w.check(json.Unmarshal([]byte(w.runCommand(0, "domain", "dkim", "rotate", provider, "--json").Stdout), &zone))
+	testkit.NoError(w.t, json.Unmarshal([]byte(w.runCommand(0, "domain", "dkim", "rotate", provider, "--json").Stdout), &zone))
 	for _, r := range zone.Records {
 		names = append(names, r.Name)
 	}

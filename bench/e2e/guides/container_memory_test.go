@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // memoryLimit is the least that the guide allows, in bytes.
@@ -58,16 +59,16 @@ func (c *limitedCluster) wrap(line string) []string {
 func (c *limitedCluster) preparePodman() {
 	t := c.t
 	podman, err := exec.LookPath("podman")
-	must(t, err)
+	testkit.NoError(t, err)
 	adapter, err := filepath.Abs("testdata/podman")
-	must(t, err)
+	testkit.NoError(t, err)
 	writeFile(t, c.dir+"/storage.conf", fmt.Sprintf("[storage]\ndriver = 'vfs'\ngraphroot = '%s/graph'\nrunroot = '%[1]s/run'\n", c.dir))
 	writeFile(t, c.dir+"/containers.conf", fmt.Sprintf("[containers]\nlog_driver = 'k8s-file'\n[engine]\nruntime = 'runc'\n"+
 		"cgroup_manager = 'cgroupfs'\nevents_logger = 'none'\ntmp_dir = '%s/tmp'\n", c.dir))
-	must(t, os.Mkdir(c.dir+"/bin", 0o755))
+	testkit.NoError(t, os.Mkdir(c.dir+"/bin", 0o755))
 	// In one cgroup, all nodes together would get the CPU time of a single thread of a busy machine.
 	const flags = "--no-healthcheck --cgroups no-conmon --cgroup-parent / --cpu-shares 2048"
-	must(t, os.WriteFile(c.dir+"/bin/podman", fmt.Appendf(nil, "#!/bin/sh\nexport PODMAN=%s CONTAINERS_CONF=%s/containers.conf "+
+	testkit.NoError(t, os.WriteFile(c.dir+"/bin/podman", fmt.Appendf(nil, "#!/bin/sh\nexport PODMAN=%s CONTAINERS_CONF=%s/containers.conf "+
 		"CONTAINERS_STORAGE_CONF=%[2]s/storage.conf\nexec %s %s -- \"$@\"\n", podman, c.dir, adapter, flags), 0o755))
 	c.run(fmt.Sprintf("podman load -i %q/%s", buildRelease(t), imageFiles))
 }
@@ -76,7 +77,7 @@ func (c *limitedCluster) preparePodman() {
 func (c *limitedCluster) configureNode(name string) *limitedNode {
 	t := c.t
 	free, err := ports.Free(4)
-	must(t, err)
+	testkit.NoError(t, err)
 	n := &limitedNode{name: name, smtp: free[0], submissions: free[1], imaps: free[2]}
 	c.run(fmt.Sprintf("mkdir %[1]s %[1]s.data; chown 65532:65532 %[1]s %[1]s.data", name))
 	writeFile(t, c.dir+"/"+name+"/altmail.toml", fmt.Sprintf(`
@@ -103,7 +104,7 @@ func startLimitedCluster(t *testing.T) *limitedCluster {
 		t.Skip("needs root, and cgroups with the memory controller")
 	}
 	dir, err := os.MkdirTemp("", "podman") // the name of t.TempDir is too long for its sockets
-	must(t, err)
+	testkit.NoError(t, err)
 	c := &limitedCluster{t: t, dir: dir}
 	t.Cleanup(c.remove)
 	c.preparePodman()
@@ -122,7 +123,7 @@ func startLimitedCluster(t *testing.T) *limitedCluster {
 		c.run(start)
 		c.run("podman inspect --format '{{.State.Pid}}' " + name + " >pid")
 		n.pid, err = strconv.Atoi(strings.TrimSpace(c.run("cat pid")))
-		must(t, err)
+		testkit.NoError(t, err)
 		c.nodes = append(c.nodes, n)
 	}
 	c.awaitHealth()
@@ -148,9 +149,9 @@ func (c *limitedCluster) remove() {
 	if c.t.Failed() {
 		c.t.Logf("%s", out)
 	}
-	must(c.t, err)
-	must(c.t, c.awaitMonitors())
-	must(c.t, os.RemoveAll(c.dir))
+	testkit.NoError(c.t, err)
+	testkit.NoError(c.t, c.awaitMonitors())
+	testkit.NoError(c.t, os.RemoveAll(c.dir))
 }
 
 // awaitMonitors waits until no process names the storage. When a container has ended, its monitor
@@ -213,7 +214,7 @@ func (n *limitedNode) watchMemory(ctx context.Context, t *testing.T) error {
 func (n *limitedNode) checkCgroup(t *testing.T) {
 	t.Helper()
 	groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", n.pid))
-	must(t, err)
+	testkit.NoError(t, err)
 	dir, limitFile, eventsFile := "", "memory.max", "memory.events"
 	if m := regexp.MustCompile(`(?m)^\d+:memory:(.*)`).FindSubmatch(groups); m != nil { // cgroup v1
 		dir, limitFile, eventsFile = "/memory"+string(m[1]), "memory.limit_in_bytes", "memory.oom_control"

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -63,10 +64,10 @@ func TestContainerDemo(t *testing.T) {
 	demo := exec.CommandContext(t.Context(), args[0], args[1:]...)
 	demo.Stderr = os.Stderr
 	keyboard, err := demo.StdinPipe()
-	must(t, err)
+	testkit.NoError(t, err)
 	screen, err := demo.StdoutPipe()
-	must(t, err)
-	must(t, demo.Start())
+	testkit.NoError(t, err)
+	testkit.NoError(t, demo.Start())
 	printed := ""
 	for s := bufio.NewScanner(screen); !strings.Contains(printed, "Ctrl-C") && s.Scan(); {
 		printed += s.Text() + "\n"
@@ -83,10 +84,10 @@ func TestContainerDemo(t *testing.T) {
 	checkMatches(t, outputs, "It works.", "It still works.", "1 more node may fail")
 
 	_, err = io.WriteString(keyboard, "\x03")
-	must(t, err)
+	testkit.NoError(t, err)
 	_, err = io.Copy(t.Output(), screen)
-	must(t, err)
-	must(t, demo.Wait())
+	testkit.NoError(t, err)
+	testkit.NoError(t, demo.Wait())
 	checkMatches(t, l.check("node1", "podman ps --all --quiet; podman volume ls --quiet"), `\A\z`)
 }
 
@@ -235,9 +236,9 @@ func (l *lab) checkInbox(host, address string, subjects []string) {
 	c := l.dialIMAP(host, address)
 	defer c.Close()
 	_, err := c.Select("INBOX", "")
-	must(t, err)
+	testkit.NoError(t, err)
 	messages, err := c.Fetch("1:*", "BODY.PEEK[]", "")
-	must(t, err)
+	testkit.NoError(t, err)
 	var found []string
 	for _, m := range messages {
 		subject, damage := client.Judge(m.Data, true)

@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/bench/e2e/corpus"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestCorpusSpam measures the spam filter of a provider that has followed the install guide. Ten users
@@ -109,7 +110,7 @@ func (r *spamRun) sortMail(messages []corpus.Message) {
 	moves := map[string][]uint32{}
 	for _, m := range messages {
 		_, uid, err := c.Append("INBOX", nil, m.Raw)
-		must(r.t, err)
+		testkit.NoError(r.t, err)
 		mailbox := "Archive"
 		if m.Spam {
 			mailbox = "Junk"
@@ -117,10 +118,10 @@ func (r *spamRun) sortMail(messages []corpus.Message) {
 		moves[mailbox] = append(moves[mailbox], uid)
 	}
 	_, err := c.Select("INBOX", "")
-	must(r.t, err)
+	testkit.NoError(r.t, err)
 	for mailbox, uids := range moves {
 		_, err := c.Copy(true, client.FormatSet(uids), mailbox)
-		must(r.t, err)
+		testkit.NoError(r.t, err)
 	}
 }
 
@@ -139,7 +140,7 @@ func (r *spamRun) readCPUTime() (sum time.Duration) {
 	for host := range r.hosts {
 		fields := strings.Fields(r.check(host, "grep usage_usec /sys/fs/cgroup/cpu.stat"))
 		microseconds, err := strconv.Atoi(fields[1])
-		must(r.t, err)
+		testkit.NoError(r.t, err)
 		sum += time.Duration(microseconds) * time.Microsecond
 	}
 	return sum
@@ -157,9 +158,9 @@ func (r *spamRun) countStored(kind *tally) {
 	defer c.Close()
 	var err error
 	kind.inbox, err = c.CountMessages("INBOX")
-	must(r.t, err)
+	testkit.NoError(r.t, err)
 	kind.junk, err = c.CountMessages("Junk")
-	must(r.t, err)
+	testkit.NoError(r.t, err)
 	if kind.refused+kind.inbox+kind.junk != kind.sent {
 		r.t.Errorf("the messages do not add up: %+v", *kind)
 	}

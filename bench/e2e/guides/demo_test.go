@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDemo follows "Try it". The demo must print the README's commands with the
@@ -22,12 +24,12 @@ func TestDemo(t *testing.T) {
 	demo := exec.Command("bash", "-c", try[0].text)
 	demo.Dir, demo.Stderr, demo.SysProcAttr = root, os.Stderr, &syscall.SysProcAttr{Setpgid: true}
 	stdout, err := demo.StdoutPipe()
-	must(t, err)
-	must(t, demo.Start())
+	testkit.NoError(t, err)
+	testkit.NoError(t, demo.Start())
 	defer func() {
-		must(t, syscall.Kill(-demo.Process.Pid, syscall.SIGINT))
+		testkit.NoError(t, syscall.Kill(-demo.Process.Pid, syscall.SIGINT))
 		_, err := io.Copy(io.Discard, stdout) // until the demo has stopped its nodes
-		must(t, err)
+		testkit.NoError(t, err)
 		t.Logf("go run after Ctrl-C: %v", demo.Wait())
 	}()
 	printed := ""

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // rspamdCache has the lists that rspamd compiles at its first start. Every host gets a copy, which
@@ -28,7 +29,7 @@ func buildRspamdCache(t *testing.T) string {
 	defer rspamdCache.Unlock()
 	if rspamdCache.dir == "" {
 		dir, err := os.MkdirTemp("", "rspamd")
-		must(t, err)
+		testkit.NoError(t, err)
 		rspamdCache.dir = dir
 		shell(t, dir, `unshare --net rspamadm --var=DBDIR="$PWD" mime urls /etc/debian_version`)
 	}
@@ -40,8 +41,8 @@ func (l *lab) dialIMAP(host, address string) *client.IMAP {
 	l.t.Helper()
 	dialer := client.Dialer{Timeout: patience, TLS: &tls.Config{InsecureSkipVerify: true}}
 	c, err := dialer.IMAP(l.t.Context(), machines[host].address+":993")
-	must(l.t, err)
-	must(l.t, c.Login(address, password, false))
+	testkit.NoError(l.t, err)
+	testkit.NoError(l.t, c.Login(address, password, false))
 	return c
 }
 
@@ -57,7 +58,7 @@ func (l *lab) awaitCounter(host, name, comparison string) int {
 	l.t.Helper()
 	const sum = `altmail stats | awk -F= '/^%s/ { found = 1; sum += $NF } END { print sum; exit !(found && sum %s) }'`
 	value, err := strconv.Atoi(strings.TrimSpace(l.await(host, fmt.Sprintf(sum, name, comparison))))
-	must(l.t, err)
+	testkit.NoError(l.t, err)
 	return value
 }
 
@@ -104,19 +105,19 @@ mountain villages, singing %[3]s. <a href="https://%[1]s.org/%[1]s">Read more</a
 func (l *lab) checkFilterJudges() {
 	t := l.t
 	t.Helper()
-	must(t, deliverFromStranger("node1", marker+"@example.org", "anna+"+marker+"@example.se", makeMarkedMessage("text/html")))
+	testkit.NoError(t, deliverFromStranger("node1", marker+"@example.org", "anna+"+marker+"@example.se", makeMarkedMessage("text/html")))
 	c := l.dialIMAP("node1", "anna@example.se")
 	defer c.Close()
 	_, err := c.Select("INBOX", "")
-	must(t, err)
+	testkit.NoError(t, err)
 	last, err := c.Fetch("*", "BODY.PEEK[]", "")
-	must(t, err)
+	testkit.NoError(t, err)
 	if len(last) != 1 {
 		t.Fatalf("got %d messages, want the last one", len(last))
 	}
 	checkMatches(t, string(last[0].Data), "^X-Spam-Score: ")
 	_, err = c.Copy(true, "*", "Trash")
-	must(t, err)
+	testkit.NoError(t, err)
 }
 
 // TestFilter follows the spam filter of one host from its setup to the removal of the package.
@@ -151,7 +152,7 @@ func TestFilter(t *testing.T) {
 	l.check("node1", "mkdir /etc/altmail-filter; echo '.include \"/missing\"' >/etc/altmail-filter/rspamd.conf; systemctl restart altmail-rspamd")
 	checkMatches(t, l.check("node1", "! altmail filter setup 2>&1"), "rspamd does not judge")
 	l.await("node1", "journalctl -u altmail-rspamd | grep /missing")
-	must(t, deliverFromStranger("node1", contact, "postmaster@example.se", makeMarkedMessage("text/html")))
+	testkit.NoError(t, deliverFromStranger("node1", contact, "postmaster@example.se", makeMarkedMessage("text/html")))
 	checkMatches(t, l.check("node1", "chmod 750 /etc/altmail-filter; ! altmail filter setup 2>&1"), "cannot read all of")
 	l.check("node1", "rm -r /etc/altmail-filter")
 
@@ -228,12 +229,12 @@ func (l *lab) checkFilterKeepsSecrets() {
 	repeated := makeMarkedMessage("text/html")
 	malformed := makeMarkedMessage("multipart/mixed; charset=" + marker + "; boundary=" + marker)
 	for _, raw := range [][]byte{repeated, repeated, malformed} {
-		must(t, deliverFromStranger("node1", marker+"@example.org", "postmaster@example.se", raw))
+		testkit.NoError(t, deliverFromStranger("node1", marker+"@example.org", "postmaster@example.se", raw))
 		_, _, err := c.Append("Junk", nil, raw)
-		must(t, err)
+		testkit.NoError(t, err)
 	}
 	_, _, err := c.Append("Archive", nil, makeMarkedMessage("text/plain; charset="+marker))
-	must(t, err)
+	testkit.NoError(t, err)
 	l.awaitCounter("node1", "altmail_junk_learned", ">= 2")
 	l.awaitTraining("node1")
 

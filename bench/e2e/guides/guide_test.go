@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -34,7 +36,7 @@ func readGuide(t *testing.T, path string) guide {
 func readGuideFile(t *testing.T, path string) (g guide) {
 	t.Helper()
 	b, err := os.ReadFile(path)
-	must(t, err)
+	testkit.NoError(t, err)
 	section, code := "", false
 	for line := range strings.SplitSeq(string(b), "\n") {
 		switch m := prompt.FindStringSubmatch(line); {
@@ -65,13 +67,6 @@ func (g guide) section(t *testing.T, name string) (out guide) {
 // omitSections returns the commands that are under none of the named headings.
 func (g guide) omitSections(names ...string) guide {
 	return slices.DeleteFunc(slices.Clone(g), func(c command) bool { return slices.Contains(names, c.section) })
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // shell runs a command line in dir and returns its output.

@@ -22,7 +22,7 @@ import (
 	"github.com/letsencrypt/pebble/v2/wfe"
 	"github.com/miekg/dns"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // The addresses are outside the ranges for documentation, which programs may refuse. No
@@ -74,7 +74,7 @@ func startInternet(t *testing.T) *internet {
 
 func writeFile(t *testing.T, path, text string) {
 	t.Helper()
-	must(t, os.WriteFile(path, []byte(text), 0o644))
+	testkit.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 }
 
 func (w *internet) startDNS() {
@@ -96,7 +96,7 @@ func (w *internet) startDNS() {
 	records["."] = "ns.hoster.org. A " + nameServer + "\n"
 	for _, m := range machines {
 		reverse, err := dns.ReverseAddr(m.address)
-		must(t, err)
+		testkit.NoError(t, err)
 		records["."] += reverse + " PTR " + m.fqdn + ".\n"
 	}
 	anchor := ""
@@ -126,7 +126,7 @@ func (w *internet) startDNS() {
 		control-interface: /run/unbound.ctl
 	`, strings.TrimSpace(anchor), nameServer))
 	w.nsd = exec.Command("nsd", "-d", "-c", zoneDir+"nsd.conf")
-	must(t, w.nsd.Start())
+	testkit.NoError(t, w.nsd.Start())
 	w.awaitSerial(".")
 	// The authority's resolver.
 	shell(t, "/", "{ cat /run/lab/unbound.conf; echo 'server: pidfile: /run/lab/unbound.pid'; } >/run/lab/acme.conf; unbound -c /run/lab/acme.conf")
@@ -144,7 +144,7 @@ func (w *internet) parseRecords(origin, text string) (out []dns.RR) {
 			out = append(out, rr)
 		}
 	}
-	must(w.t, p.Err())
+	testkit.NoError(w.t, p.Err())
 	return out
 }
 
@@ -189,7 +189,7 @@ func (l *lab) changeRecords(domain, remove, add string) {
 	}
 	l.zones[origin] = dns.Dedup(append(records, l.parseRecords(origin, add)...), nil)
 	l.writeZone(origin)
-	must(l.t, l.nsd.Process.Signal(syscall.SIGHUP))
+	testkit.NoError(l.t, l.nsd.Process.Signal(syscall.SIGHUP))
 	l.awaitSerial(origin)
 	if remove == "" {
 		return
@@ -207,16 +207,16 @@ func encodePEM(kind string, der []byte) string {
 // startAuthority serves pebble under the URL of Let's Encrypt.
 func (w *internet) startAuthority() {
 	t := w.t
-	w.servers = certtest.New(acmeHost, machines["outside"].fqdn)
+	w.servers = testkit.NewCertificate(acmeHost, machines["outside"].fqdn)
 
 	file, err := os.Create(workDir + "/pebble.log")
-	must(t, err)
+	testkit.NoError(t, err)
 	logger, store := log.New(file, "", log.Ltime), db.NewMemoryStore()
 	issuer := ca.New(logger, store, "", "ecdsa", 0, 1, map[string]ca.Profile{"classic": {ValidityPeriod: 90 * 24 * 3600, PromoteCommonName: true}})
 	front := wfe.New(logger, store, va.New(logger, 80, 443, false, "127.0.0.1:53", store), issuer, []string{"letsencrypt.org"}, false, false, 1, 1)
 	writeFile(t, "/run/lab/roots.pem", encodePEM("CERTIFICATE", w.servers.Leaf.Raw)+string(issuer.GetRootCert(0).PEM()))
 	listener, err := tls.Listen("tcp", net.JoinHostPort(acmeAddress, "443"), &tls.Config{Certificates: []tls.Certificate{w.servers}})
-	must(t, err)
+	testkit.NoError(t, err)
 	pebble := front.Handler()
 	go http.Serve(listener, http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/directory" {

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const installPackage = "apt install -y ./altmail_*.deb"
@@ -46,7 +48,7 @@ func buildRelease(t *testing.T) string {
 	if release.dir == "" {
 		var err error
 		release.dir, err = os.MkdirTemp("", "dist")
-		must(t, err)
+		testkit.NoError(t, err)
 		shell(t, root, fmt.Sprintf("DIST=%q %s", release.dir, readGuide(t, "docs/release.md").section(t, "Build the packages")[0].text))
 		release.built = true
 	}
@@ -76,7 +78,7 @@ func TestPackageContents(t *testing.T) {
 		t.Errorf("the package has the version %s, and the program says: %s", version, got)
 	}
 	f, err := elf.Open(filepath.Join(dir, "usr/bin/altmail"))
-	must(t, err)
+	testkit.NoError(t, err)
 	defer f.Close()
 	if f.Section(".interp") != nil {
 		t.Error("the program is not static")
@@ -99,7 +101,7 @@ func TestArchiveContents(t *testing.T) {
 	listed := shell(t, dist, "cat DEPENDENCIES.txt")
 	checkMatches(t, listed, `^Go +BSD-3-Clause$`, `^github.com/hashicorp/raft@\S+ +MPL-2.0$`, `^github.com/emersion/go-smtp@\S+ +MIT$`)
 	info, err := buildinfo.ReadFile(filepath.Join(dir, "usr/bin/altmail"))
-	must(t, err)
+	testkit.NoError(t, err)
 	for _, module := range info.Deps {
 		if !strings.Contains(listed, module.Path+"@"+module.Version+" ") {
 			t.Errorf("DEPENDENCIES.txt lacks %s", module.Path)

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"unicode"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // contact is the operator's address at the outside provider.
@@ -25,13 +27,13 @@ func (l *lab) startOutside() {
 	t := l.t
 	t.Helper()
 	private, err := x509.MarshalPKCS8PrivateKey(l.servers.PrivateKey)
-	must(t, err)
+	testkit.NoError(t, err)
 	public, err := x509.MarshalPKIXPublicKey(l.servers.PrivateKey.(*ecdsa.PrivateKey).Public())
-	must(t, err)
+	testkit.NoError(t, err)
 	dkim, err := rsa.GenerateKey(rand.Reader, 2048)
-	must(t, err)
+	testkit.NoError(t, err)
 	dkimPublic, err := x509.MarshalPKIXPublicKey(dkim.Public())
-	must(t, err)
+	testkit.NoError(t, err)
 	writeFile(t, workDir+"/mx.pem", encodePEM("PRIVATE KEY", private)+encodePEM("CERTIFICATE", l.servers.Certificate[0]))
 	writeFile(t, workDir+"/dkim.pem", encodePEM("RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(dkim)))
 	p := base64.StdEncoding.EncodeToString(dkimPublic)

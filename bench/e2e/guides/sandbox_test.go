@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -70,7 +72,7 @@ func enterLabFor(t *testing.T, limit time.Duration, hosts ...string) *lab {
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	err := cmd.Run()
 	shell(t, "/", "unshare --mount sh -ec 'mount -t cgroup2 cgroup2 /mnt; find /mnt/"+cgroup+" -type d -delete'")
-	must(t, err)
+	testkit.NoError(t, err)
 	return nil
 }
 
@@ -113,17 +115,17 @@ func (l *lab) boot(hosts ...string) {
 		host.Env, host.Stderr = append(os.Environ(), "ADDRESS="+machines[name].address, "GATEWAY="+nameServer), os.Stderr
 		host.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC | syscall.CLONE_NEWPID}
 		ready, err := host.StdoutPipe()
-		must(t, err)
+		testkit.NoError(t, err)
 		connected, err := host.StdinPipe()
-		must(t, err)
-		must(t, host.Start())
+		testkit.NoError(t, err)
+		testkit.NoError(t, host.Start())
 		if !bufio.NewScanner(ready).Scan() {
 			t.Fatalf("could not set up %s: %v", name, host.Wait())
 		}
 		l.hosts[name] = host
 		shell(t, "/", fmt.Sprintf("ip link add name %s up master switch type veth peer name eth0 netns %d", name, host.Process.Pid))
 		_, err = fmt.Fprintln(connected)
-		must(t, err)
+		testkit.NoError(t, err)
 	}
 	for _, name := range hosts {
 		l.await(name, "systemctl is-active unbound")
@@ -134,7 +136,7 @@ func (l *lab) boot(hosts ...string) {
 func (l *lab) powerOff(name string) {
 	l.t.Helper()
 	shell(l.t, "/", "ip link delete "+name)
-	must(l.t, l.hosts[name].Process.Kill())
+	testkit.NoError(l.t, l.hosts[name].Process.Kill())
 	l.t.Logf("%s: %v", name, l.hosts[name].Wait())
 	delete(l.hosts, name)
 }

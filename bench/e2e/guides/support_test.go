@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	demo "altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestSupport runs each case of the guide at the node that it names, and checks the result as
@@ -22,10 +23,10 @@ import (
 func TestSupport(t *testing.T) {
 	ctx, dir, g := t.Context(), t.TempDir(), readGuide(t, "docs/support.md")
 	bin, err := demo.Build(ctx, dir)
-	must(t, err)
+	testkit.NoError(t, err)
 	c, err := demo.StartDemo(ctx, bin, dir+"/demo", 3)
-	must(t, err)
-	defer func() { must(t, c.Stop()) }()
+	testkit.NoError(t, err)
+	defer func() { testkit.NoError(t, c.Stop()) }()
 	hosts := map[string]*demo.Node{"node1": c.Nodes[0], "node2": c.Nodes[1], "node3": c.Nodes[2], "billing": c.Nodes[2]}
 	run := func(host, line string) string {
 		t.Helper()
@@ -52,11 +53,11 @@ func TestSupport(t *testing.T) {
 	useLink := func(printed string, a demo.Account) {
 		t.Helper()
 		r, err := browser.PostForm(want(printed, `https://[^\s"]+/link/\w+`), url.Values{"new": {a.Password}, "again": {a.Password}})
-		must(t, err)
-		must(t, r.Body.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, r.Body.Close())
 		client, err := faults.Dial(c.Nodes[2], a)
-		must(t, err)
-		must(t, client.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, client.Close())
 	}
 	refuse := func(a demo.Account) {
 		t.Helper()
@@ -69,17 +70,17 @@ func TestSupport(t *testing.T) {
 	readMailbox := func(name string) (text string) {
 		t.Helper()
 		client, err := faults.Dial(c.Nodes[2], anna)
-		must(t, err)
+		testkit.NoError(t, err)
 		defer client.Close()
 		_, all, err := faults.List(client, name)
-		must(t, err)
+		testkit.NoError(t, err)
 		for _, m := range all {
 			text += string(m.Raw)
 		}
 		return text
 	}
 	run("node1", "altmail domain add example.se")
-	must(t, c.AddAccount(ctx, c.Nodes[0], anna))
+	testkit.NoError(t, c.AddAccount(ctx, c.Nodes[0], anna))
 	run("node1", `altmail account set anna@example.se --undelete 3d; echo 'discard;' | altmail sieve put anna@example.se tidy --activate`)
 
 	useLink(play("A new customer"), demo.Account{Address: "bo@example.se", Password: "three blind elks"})
@@ -90,21 +91,21 @@ func TestSupport(t *testing.T) {
 	refuse(former)
 
 	_, err = faults.Deliver(c.Nodes[0].SMTP, anna.Address, []byte("From: you@example.org\r\nSubject: lost\r\n\r\nx\r\n"))
-	must(t, err)
+	testkit.NoError(t, err)
 	want(play("Mail did not arrive"), c.Nodes[0].Name+`.*discarded.*tidy`)
 
 	client, err := faults.Dial(c.Nodes[1], anna)
-	must(t, err)
-	must(t, client.Create("Lists", &imap.CreateOptions{}).Wait())
+	testkit.NoError(t, err)
+	testkit.NoError(t, client.Create("Lists", &imap.CreateOptions{}).Wait())
 	_, _, err = faults.Append(client, "Lists", []byte("Subject: kept\r\n\r\nfrom a list\r\n"))
-	must(t, err)
-	must(t, client.Delete("Lists").Wait())
-	must(t, client.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, client.Delete("Lists").Wait())
+	testkit.NoError(t, client.Close())
 	play("Deleted a folder")
 	want(readMailbox("Lists"), "from a list")
 
 	play("Stopped paying")
-	must(t, c.Wait(ctx, func() (bool, error) { return strings.Contains(readMailbox("INBOX"), "2026-11-30"), nil }))
+	testkit.NoError(t, c.Wait(ctx, func() (bool, error) { return strings.Contains(readMailbox("INBOX"), "2026-11-30"), nil }))
 
 	play("Wants all data")
 	for _, part := range []string{"from a list", "discard;", `"paid_until": "2026-11-30"`, `"protocol": "imap"`, `"discarded"`, "account reset"} {

@@ -26,6 +26,7 @@ import (
 	demo "altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -62,7 +63,7 @@ type clients struct {
 func (l *lab) startClients() (c *clients, stop func()) {
 	c = &clients{lab: l, history: faults.NewHistory(), done: map[string]int{}, excused: map[string]int{}}
 	l.await("node1", "curl -sSk -u "+anna+":"+password+" imaps://localhost/ -X 'CREATE Saved'")
-	must(l.t, os.Mkdir(maildir, 0o700))
+	testkit.NoError(l.t, os.Mkdir(maildir, 0o700))
 	protocols := map[string]func(node string) error{
 		"SMTP": c.deliver, "submission": c.logInToSubmit, "IMAP": c.appendAndFlag, "POP3": c.listUIDLs, "mbsync": c.runMbsync,
 	}
@@ -321,18 +322,18 @@ func (c *clients) verifyMail() {
 	count := map[string]int{}
 	for _, node := range nodes {
 		session, err := c.logInToIMAP(node)
-		must(t, err)
+		testkit.NoError(t, err)
 		defer session.Close()
 		for _, mailbox := range annasMailboxes {
 			validity, all, err := faults.List(session, mailbox)
-			must(t, err)
+			testkit.NoError(t, err)
 			count[mailbox] = len(all)
-			must(t, c.history.Verify(mailbox, validity, all))
-			must(t, searchText(session, all[0]))
-			must(t, searchText(session, all[len(all)-1]))
+			testkit.NoError(t, c.history.Verify(mailbox, validity, all))
+			testkit.NoError(t, searchText(session, all[0]))
+			testkit.NoError(t, searchText(session, all[len(all)-1]))
 		}
-		must(t, c.listUIDLs(node))
-		must(t, c.runMbsync(node))
+		testkit.NoError(t, c.listUIDLs(node))
+		testkit.NoError(t, c.runMbsync(node))
 	}
 	if len(c.uidls) != count["INBOX"] || len(c.fetched) != count["INBOX"]+count["Saved"] {
 		t.Fatalf("POP3 has %d messages and mbsync %d, but IMAP has %v", len(c.uidls), len(c.fetched), count)

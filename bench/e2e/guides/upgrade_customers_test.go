@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/customer"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
 
@@ -52,7 +53,7 @@ func (l *lab) reachNode(node string) customer.Node {
 	args := l.on(node, "")
 	program := "/run/lab/altmail-" + node
 	script := fmt.Sprintf("#!/bin/sh\nexec %s altmail \"$@\"\n", strings.Join(args[:slices.Index(args, "bash")], " "))
-	must(l.t, os.WriteFile(program, []byte(script), 0o755))
+	testkit.NoError(l.t, os.WriteFile(program, []byte(script), 0o755))
 	address := machines[node].address
 	return customer.Node{Program: program, Config: "/etc/altmail/altmail.toml", SMTP: address + ":25", IMAPS: address + ":993", Web: findWeb(node)}
 }
@@ -67,7 +68,7 @@ func (l *lab) addCustomers() *customers {
 		altmail config set accounts.signup true`)
 	for address, plan := range map[string]string{subscriber: "basic", prepayer: "large", latecomer: "large"} {
 		reference, err := new(customer.Browser).SignUp(t.Context(), findWeb("node2"), address, plan, password)
-		must(t, err)
+		testkit.NoError(t, err)
 		c.references[address] = reference
 	}
 	c.subscription = stripetest.NewSubscriber(c.references[subscriber])
@@ -77,7 +78,7 @@ func (l *lab) addCustomers() *customers {
 	c.prepay("node3", prepayer)
 
 	c.keeper.Domain = providerDomain
-	must(t, c.keeper.Create(t.Context(), l.reachNode("node1")))
+	testkit.NoError(t, c.keeper.Create(t.Context(), l.reachNode("node1")))
 	return c
 }
 
@@ -101,7 +102,7 @@ func (c *customers) postEvent(node string, event []byte) {
 
 func (c *customers) readTerms(node, address string) (got terms) {
 	c.t.Helper()
-	must(c.t, json.Unmarshal([]byte(c.await(node, "altmail account show --json "+address)), &got))
+	testkit.NoError(c.t, json.Unmarshal([]byte(c.await(node, "altmail account show --json "+address)), &got))
 	return got
 }
 
@@ -136,7 +137,7 @@ func (c *customers) prepay(node, address string) {
 func (c *customers) parseDay(text string) time.Time {
 	c.t.Helper()
 	date, err := time.Parse(time.DateOnly, text)
-	must(c.t, err)
+	testkit.NoError(c.t, err)
 	return date
 }
 
@@ -191,7 +192,7 @@ func (c *customers) postFeatureForms(node string) (errs []error) {
 	c.t.Helper()
 	var browser customer.Browser
 	_, err := browser.Open(c.t.Context(), findWeb(node), "login", "address", subscriber, "password", password)
-	must(c.t, err)
+	testkit.NoError(c.t, err)
 	for _, form := range featureForms {
 		_, err := browser.Open(c.t.Context(), findWeb(node), form[0], form[1:]...)
 		errs = append(errs, err)
@@ -212,7 +213,7 @@ func (c *customers) checkFeaturesWork(node string) {
 			t.Errorf("the form %s: %v", featureForms[i][0], err)
 		}
 	}
-	must(t, deliverFromStranger(node, contact, "team@example.se", []byte("From: "+contact+"\r\nSubject: team\r\n\r\nHello.\r\n")))
+	testkit.NoError(t, deliverFromStranger(node, contact, "team@example.se", []byte("From: "+contact+"\r\nSubject: team\r\n\r\nHello.\r\n")))
 	for _, address := range []string{subscriber, prepayer} {
 		c.run(node, "altmail account import-job cancel "+address)
 		c.awaitSubject(node, address, "INBOX", "team")

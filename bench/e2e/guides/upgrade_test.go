@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/garage"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -166,8 +167,8 @@ func (u *upgrade) installOldProvider() {
 	u.check("node1", imap+" -X 'DELETE Old'; altmail account deleted purge "+anna)
 
 	store, err := garage.Start(t.Context(), garage.Options{Dir: t.TempDir(), Nodes: 1, NoSync: true, Endpoint: nameServer + ":3900"})
-	must(t, err)
-	t.Cleanup(func() { must(t, store.Stop()) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, store.Stop()) })
 	shell(t, workDir, "cp -p "+store.KeyFile+" s3.json")
 	// The nodes free a body after a twelfth of this time.
 	u.run("node1", "altmail config set store.erase_within 6m")
@@ -187,7 +188,7 @@ func (u *upgrade) verify() {
 	u.t.Helper()
 	u.clients.verifyMail()
 	u.customers.checkTerms()
-	must(u.t, u.customers.keeper.Verify(u.t.Context(), u.reachNode("node1")))
+	testkit.NoError(u.t, u.customers.keeper.Verify(u.t.Context(), u.reachNode("node1")))
 }
 
 // playOn plays a section of the guide on another host than the one in its prompts.
@@ -261,7 +262,7 @@ func (u *upgrade) checkLevel(want int) {
 	command := u.guide.section(u.t, "3. Finish")[0].text
 	u.await("node1", fmt.Sprintf("{ %s || test $? = 3; } | grep -x 'Feature level in use: %d'", command, want))
 	var status struct{ Groups []struct{ Level int } }
-	must(u.t, json.Unmarshal([]byte(u.await("node1", "altmail cluster status --json 2>/dev/null || test $? = 3")), &status))
+	testkit.NoError(u.t, json.Unmarshal([]byte(u.await("node1", "altmail cluster status --json 2>/dev/null || test $? = 3")), &status))
 	if slices.ContainsFunc(status.Groups, func(g struct{ Level int }) bool { return g.Level > want }) {
 		u.t.Fatalf("the groups have the levels %v, want %d", status.Groups, want)
 	}
@@ -271,7 +272,7 @@ func (u *upgrade) checkLevel(want int) {
 func (u *upgrade) checkFilterRule(node string) {
 	u.t.Helper()
 	subject := "bill-" + rand.Text()
-	must(u.t, deliverFromStranger(node, contact, subscriber, []byte("From: "+contact+"\r\nSubject: "+subject+"\r\n\r\nHello.\r\n")))
+	testkit.NoError(u.t, deliverFromStranger(node, contact, subscriber, []byte("From: "+contact+"\r\nSubject: "+subject+"\r\n\r\nHello.\r\n")))
 	u.awaitSubject(node, subscriber, "Bills", subject)
 }
 

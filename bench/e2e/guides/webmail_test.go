@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	"golang.org/x/sync/errgroup"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const webmailUser = "anna@example.se"
@@ -31,7 +33,7 @@ type visitor struct {
 func newVisitor(t *testing.T, address string) visitor {
 	shell(t, "/", "ip address replace "+address+"/24 dev switch")
 	jar, err := cookiejar.New(nil)
-	must(t, err)
+	testkit.NoError(t, err)
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
 	transport := &http.Transport{
 		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
@@ -164,7 +166,7 @@ func checkGuesser(t *testing.T, logIn func(visitor, string) bool, guesser, user 
 			return nil
 		})
 	}
-	must(t, guesses.Wait())
+	testkit.NoError(t, guesses.Wait())
 	if logIn(newVisitor(t, guesser), password) {
 		t.Errorf("the guesser at %s can go on", guesser)
 	}

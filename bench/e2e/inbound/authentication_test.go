@@ -26,6 +26,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -50,16 +51,9 @@ type signingWorld struct {
 	cluster *lab.Cluster
 }
 
-func (w *signingWorld) must(err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
-}
-
 func (w *signingWorld) write(name, text string) string {
 	path := filepath.Join(w.dir, name)
-	w.must(os.WriteFile(path, []byte(text), 0o644))
+	testkit.NoError(w.t, os.WriteFile(path, []byte(text), 0o644))
 	return path
 }
 
@@ -79,17 +73,17 @@ func newSigningWorld(t *testing.T) *signingWorld {
 	w := &signingWorld{t: t}
 	var err error
 	w.dir, err = os.MkdirTemp("", "auth") // short enough for sockets
-	w.must(err)
-	t.Cleanup(func() { w.must(os.RemoveAll(w.dir)) })
-	w.must(os.Chmod(w.dir, 0o755)) // for Exim's user
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, os.RemoveAll(w.dir)) })
+	testkit.NoError(t, os.Chmod(w.dir, 0o755)) // for Exim's user
 
 	encode := base64.StdEncoding.EncodeToString
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
-	w.must(err)
+	testkit.NoError(t, err)
 	public, err := x509.MarshalPKIXPublicKey(&private.PublicKey)
-	w.must(err)
+	testkit.NoError(t, err)
 	edPublic, edPrivate, err := ed25519.GenerateKey(nil)
-	w.must(err)
+	testkit.NoError(t, err)
 	w.write("rsa", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)})))
 	w.write("ed", encode(edPrivate.Seed()))
 	records := map[string]string{
@@ -99,7 +93,7 @@ func newSigningWorld(t *testing.T) *signingWorld {
 		"_dmarc.example.net": "v=DMARC1; p=reject",
 	}
 	keys, err := json.Marshal(records)
-	w.must(err)
+	testkit.NoError(t, err)
 	w.write("keys.json", string(keys))
 	w.dns = dnstest.Start(t, forwarderDomain+" A "+forwarderIP+"\n2.3.0.127.in-addr.arpa PTR "+forwarderDomain)
 	for name, text := range records {
@@ -107,14 +101,14 @@ func newSigningWorld(t *testing.T) *signingWorld {
 	}
 
 	bin, err := lab.Build(t.Context(), w.dir)
-	w.must(err)
+	testkit.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	w.cluster, err = lab.Launch{Bin: bin, Dir: filepath.Join(w.dir, "c"), Nodes: 1, Plain: true, Settings: func(string) string {
 		return fmt.Sprintf("[inbound]\ntrusted = [\"127.0.0.1\"]\n[outbound]\nresolver = %q\n", w.dns.Addr)
 	}}.Start(ctx)
-	w.must(err)
-	t.Cleanup(func() { w.must(w.cluster.Stop()) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, w.cluster.Stop()) })
 	return w
 }
 
@@ -122,30 +116,30 @@ func newSigningWorld(t *testing.T) *signingWorld {
 func (w *signingWorld) send(ip, from, message string) {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(ip)}}
 	conn, err := dialer.DialContext(w.t.Context(), "tcp", w.cluster.Nodes[0].SMTP)
-	w.must(err)
+	testkit.NoError(w.t, err)
 	defer conn.Close()
 	c, err := smtp.NewClient(conn, "")
-	w.must(err)
-	w.must(c.Hello("mx.example.com"))
-	w.must(c.Mail(from))
-	w.must(c.Rcpt(w.cluster.Account.Address))
+	testkit.NoError(w.t, err)
+	testkit.NoError(w.t, c.Hello("mx.example.com"))
+	testkit.NoError(w.t, c.Mail(from))
+	testkit.NoError(w.t, c.Rcpt(w.cluster.Account.Address))
 	data, err := c.Data()
-	w.must(err)
+	testkit.NoError(w.t, err)
 	_, err = data.Write([]byte(message))
-	w.must(err)
-	w.must(data.Close())
+	testkit.NoError(w.t, err)
+	testkit.NoError(w.t, data.Close())
 }
 
 // stored returns the account's messages from all its mailboxes.
 func (w *signingWorld) stored() (all []string) {
 	c, err := faults.Dial(w.cluster.Nodes[0], w.cluster.Account)
-	w.must(err)
+	testkit.NoError(w.t, err)
 	defer c.Close()
 	boxes, err := c.List("", "*", nil).Collect()
-	w.must(err)
+	testkit.NoError(w.t, err)
 	for _, box := range boxes {
 		_, seen, err := faults.List(c, box.Mailbox)
-		w.must(err)
+		testkit.NoError(w.t, err)
 		for _, m := range seen {
 			all = append(all, string(m.Raw))
 		}
@@ -174,7 +168,7 @@ func (w *signingWorld) dkimpy(selector, algorithm, canonicalization string) stri
 // through the account, which must be empty.
 func (w *signingWorld) exim() string {
 	host, port, err := net.SplitHostPort(w.cluster.Nodes[0].SMTP)
-	w.must(err)
+	testkit.NoError(w.t, err)
 	spool := filepath.Join(w.dir, "spool")
 	w.run("", "install", "-d", "-o", "Debian-exim", spool)
 	conf := w.write("exim.conf", fmt.Sprintf(`primary_hostname = %[1]s
@@ -255,7 +249,7 @@ func TestSignaturesVerifyAsElsewhere(t *testing.T) {
 	}
 
 	_, port, err := net.SplitHostPort(w.dns.Addr)
-	w.must(err)
+	testkit.NoError(t, err)
 	dkimpy := strings.Split(w.run("", append([]string{"/usr/bin/python3", "testdata/dkimpy.py", "verify", w.dir + "/keys.json"}, files...)...), "\n")
 	perl := strings.Split(w.run("", append([]string{"perl", "testdata/maildkim.pl", "verify", port}, files...)...), "\n")
 	stored := w.stored()

@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
 
@@ -70,13 +71,6 @@ type junkWorld struct {
 	filters map[string]*rspamd
 }
 
-func (w *junkWorld) must(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
-}
-
 func (w *junkWorld) until(what string, cond func() bool) {
 	w.Helper()
 	for !cond() {
@@ -90,16 +84,16 @@ func (w *junkWorld) until(what string, cond func() bool) {
 
 func (w *junkWorld) start(r *rspamd) {
 	log, err := os.Create(filepath.Join(r.dir, "log"))
-	w.must(err)
+	testkit.NoError(w, err)
 	defer log.Close()
 	r.cmd = exec.Command("rspamd", "--no-fork", "--insecure", "-c", filepath.Join(r.dir, "conf"), "--var=DBDIR="+r.dir, "--var=RUNDIR="+r.dir)
 	r.cmd.Stderr, r.cmd.SysProcAttr = log, &syscall.SysProcAttr{Setpgid: true}
-	w.must(r.cmd.Start())
+	testkit.NoError(w, r.cmd.Start())
 }
 
 func (w *junkWorld) kill(r *rspamd) {
 	if r.cmd.ProcessState == nil {
-		w.must(syscall.Kill(-r.cmd.Process.Pid, syscall.SIGKILL))
+		testkit.NoError(w, syscall.Kill(-r.cmd.Process.Pid, syscall.SIGKILL))
 		_ = r.cmd.Wait() // it reports the signal
 	}
 }
@@ -107,7 +101,7 @@ func (w *junkWorld) kill(r *rspamd) {
 // get returns the body of a page, or "".
 func (w *junkWorld) get(address, path string) string {
 	req, err := http.NewRequestWithContext(w.ctx, http.MethodGet, "http://localhost"+path, nil)
-	w.must(err)
+	testkit.NoError(w, err)
 	req.Header.Set("Password", "secret")
 	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return junk.Dial(ctx, address)
@@ -124,8 +118,8 @@ func (w *junkWorld) get(address, path string) string {
 // makeShortDir returns a directory whose path is short enough for sockets.
 func (w *junkWorld) makeShortDir() string {
 	dir, err := os.MkdirTemp("", "junk")
-	w.must(err)
-	w.Cleanup(func() { w.must(os.RemoveAll(dir)) })
+	testkit.NoError(w, err)
+	w.Cleanup(func() { testkit.NoError(w, os.RemoveAll(dir)) })
 	return dir
 }
 
@@ -133,9 +127,9 @@ func (w *junkWorld) makeShortDir() string {
 func (w *junkWorld) startRedis(dir string) string {
 	socket := filepath.Join(dir, "redis.sock")
 	redis := exec.Command("redis-server", "--port", "0", "--unixsocket", socket, "--save", "", "--dir", dir)
-	w.must(redis.Start())
+	testkit.NoError(w, redis.Start())
 	w.Cleanup(func() {
-		w.must(redis.Process.Kill())
+		testkit.NoError(w, redis.Process.Kill())
 		_ = redis.Wait() // it reports the signal
 	})
 	w.until("Redis", func() bool { _, err := os.Stat(socket); return err == nil })
@@ -148,15 +142,15 @@ func newJunkWorld(t *testing.T) *junkWorld {
 	w := &junkWorld{T: t, ctx: ctx, filters: map[string]*rspamd{}}
 	dir := w.makeShortDir()
 	password := filepath.Join(dir, "password")
-	w.must(os.WriteFile(password, []byte("secret\n"), 0o600))
+	testkit.NoError(t, os.WriteFile(password, []byte("secret\n"), 0o600))
 	socket := w.startRedis(dir)
 	for db, node := range []string{"node1", "node2", "node3"} {
 		free, err := ports.Free(3)
-		w.must(err)
+		testkit.NoError(t, err)
 		r := &rspamd{dir: t.TempDir(), normal: free[0], controller: free[1], milter: free[2]}
 		config := strings.ReplaceAll(fmt.Sprintf(rspamdConfig, socket, db, r.normal, r.controller, r.milter), "DIR/", r.dir+"/")
-		w.must(os.WriteFile(filepath.Join(r.dir, "conf"), []byte(strings.ReplaceAll(config, `"DIR"`, `"`+r.dir+`"`)), 0o600))
-		w.must(os.WriteFile(filepath.Join(r.dir, "tld"), []byte("net\n"), 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(r.dir, "conf"), []byte(strings.ReplaceAll(config, `"DIR"`, `"`+r.dir+`"`)), 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(r.dir, "tld"), []byte("net\n"), 0o600))
 		w.start(r)
 		w.filters[node] = r
 		t.Cleanup(func() {
@@ -167,7 +161,7 @@ func newJunkWorld(t *testing.T) *junkWorld {
 		})
 	}
 	bin, err := lab.Build(ctx, t.TempDir())
-	w.must(err)
+	testkit.NoError(t, err)
 	for _, r := range w.filters {
 		w.until("rspamd", func() bool { return w.get(r.normal, "/ping") != "" && w.get(r.controller, "/ping") != "" })
 	}
@@ -180,14 +174,14 @@ func newJunkWorld(t *testing.T) *junkWorld {
 		}[node]
 		return fmt.Sprintf("[outbound]\nloopback_only = true\n[junk]\n%s\nrspamd_controller = %q\nrspamd_password_file = %q\n", filter, r.controller, password)
 	}}.Start(ctx)
-	w.must(err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		for _, n := range w.cluster.Nodes {
 			if t.Failed() {
 				t.Logf("--- %s\n%s", n.Name, n.Log(40))
 			}
 		}
-		w.must(w.cluster.Stop())
+		testkit.NoError(t, w.cluster.Stop())
 	})
 	return w
 }
@@ -198,7 +192,7 @@ func (w *junkWorld) send(n *lab.Node, from, message string) (code int) {
 	w.Helper()
 	w.until("an answer of "+n.Name, func() bool {
 		c, err := smtp.Dial(n.SMTP)
-		w.must(err)
+		testkit.NoError(w, err)
 		defer c.Close()
 		var data io.WriteCloser
 		if err = errors.Join(c.Mail(from), c.Rcpt(w.cluster.Account.Address)); err == nil {
@@ -213,7 +207,7 @@ func (w *junkWorld) send(n *lab.Node, from, message string) (code int) {
 			code = refusal.Code
 			return !strings.HasPrefix(refusal.Msg, "4.3.2")
 		}
-		w.must(err)
+		testkit.NoError(w, err)
 		return true
 	})
 	return code
@@ -254,7 +248,7 @@ func (w *junkWorld) move(subject, from, to string) {
 	w.Helper()
 	c, uid := w.find(from, subject)
 	_, err := c.Move(imap.UIDSetNum(uid), to).Wait()
-	w.must(err)
+	testkit.NoError(w, err)
 }
 
 func (w *junkWorld) cli(args ...string) (out string) {
@@ -264,7 +258,7 @@ func (w *junkWorld) cli(args ...string) (out string) {
 		if out = text; code == 69 || code == 75 {
 			return false
 		}
-		w.must(err)
+		testkit.NoError(w, err)
 		return true
 	})
 	return out
@@ -316,7 +310,7 @@ func TestRspamd(t *testing.T) {
 	for _, n := range nodes {
 		w.taught(n, 0, 1)
 		var stat struct{ Learned int }
-		w.must(json.Unmarshal([]byte(w.get(w.filters[n.Name].controller, "/stat")), &stat))
+		testkit.NoError(t, json.Unmarshal([]byte(w.get(w.filters[n.Name].controller, "/stat")), &stat))
 		if stat.Learned != 1 {
 			t.Errorf("rspamd of %s has learned %d messages", n.Name, stat.Learned)
 		}
@@ -324,11 +318,11 @@ func TestRspamd(t *testing.T) {
 
 	// One rspamd hangs, and another is gone.
 	hung, gone := w.filters["node1"], w.filters["node3"]
-	w.must(syscall.Kill(-hung.cmd.Process.Pid, syscall.SIGSTOP))
+	testkit.NoError(t, syscall.Kill(-hung.cmd.Process.Pid, syscall.SIGSTOP))
 	w.kill(gone)
 	w.expect(nodes[0], "unfiltered", "X"+gtube, 250)
 	w.find("INBOX", "unfiltered")
-	w.must(syscall.Kill(-hung.cmd.Process.Pid, syscall.SIGCONT))
+	testkit.NoError(t, syscall.Kill(-hung.cmd.Process.Pid, syscall.SIGCONT))
 	w.expect(nodes[2], "deferred", "", 451)
 	w.until("the warning", func() bool {
 		s, err := w.cluster.Status(w.ctx, nodes[1])
@@ -339,9 +333,9 @@ func TestRspamd(t *testing.T) {
 
 	// After its restart, the node teaches the move that rspamd missed. rspamd knows the earlier one.
 	w.move("plain-http", "INBOX", "Junk")
-	w.must(nodes[2].Kill())
+	testkit.NoError(t, nodes[2].Kill())
 	w.start(gone)
-	w.must(w.cluster.Serve(w.ctx, nodes[2]))
+	testkit.NoError(t, w.cluster.Serve(w.ctx, nodes[2]))
 	w.taught(nodes[0], 1, 1)
 	w.taught(nodes[1], 1, 1)
 	w.taught(nodes[2], 1, 0)

@@ -14,26 +14,21 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Real clients edit scripts on node 1, and the next message at node 3 obeys.
 func TestManageSieveClients(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "sieve") // short enough for sockets
-	must(err)
-	t.Cleanup(func() { must(os.RemoveAll(dir)) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, os.RemoveAll(dir)) })
 	bin, err := lab.Build(ctx, dir)
-	must(err)
+	testkit.NoError(t, err)
 	c, err := lab.StartDemo(ctx, bin, filepath.Join(dir, "demo"), 3)
-	must(err)
-	t.Cleanup(func() { must(c.Stop()) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, c.Stop()) })
 	one, three, user := c.Nodes[0], c.Nodes[2], c.Account.Address
 
 	// run gives a client the password and further input, and expects texts in its output.
@@ -50,7 +45,7 @@ func TestManageSieveClients(t *testing.T) {
 	}
 	connect := func(n *lab.Node, more ...string) []string {
 		host, port, err := net.SplitHostPort(n.ManageSieve)
-		must(err)
+		testkit.NoError(t, err)
 		return append([]string{"sieve-connect", "--nosrv", "--server", host, "--port", port, "--user", user, "--passwordfd", "0", "--notlsverify"}, more...)
 	}
 	rule := func(mailbox string) string {
@@ -59,9 +54,9 @@ func TestManageSieveClients(t *testing.T) {
 	arrivesIn := func(mailbox string) {
 		t.Helper()
 		_, err := faults.Deliver(three.SMTP, user, []byte("From: a@example.net\r\nSubject: sort me\r\n\r\nHello\r\n"))
-		must(err)
+		testkit.NoError(t, err)
 		client, err := faults.Dial(three, c.Account)
-		must(err)
+		testkit.NoError(t, err)
 		defer client.Close()
 		if _, seen, err := faults.List(client, mailbox); err != nil || len(seen) != 1 {
 			t.Fatalf("%s has %d messages, %v", mailbox, len(seen), err)
@@ -69,7 +64,7 @@ func TestManageSieveClients(t *testing.T) {
 	}
 
 	file := filepath.Join(dir, "first")
-	must(os.WriteFile(file, []byte(rule("One")), 0o600))
+	testkit.NoError(t, os.WriteFile(file, []byte(rule("One")), 0o600))
 	run(connect(one, "--checkscript", "--localsieve", file), "")
 	run(connect(one, "--upload", "--localsieve", file, "--remotesieve", "first"), "")
 	run(connect(one, "--activate", "--remotesieve", "first"), "")
@@ -78,7 +73,7 @@ func TestManageSieveClients(t *testing.T) {
 	run(connect(three, "--download", "--remotesieve", "first", "--localsieve", "-"), "", rule("One"))
 
 	host, port, err := net.SplitHostPort(one.ManageSieve)
-	must(err)
+	testkit.NoError(t, err)
 	run([]string{"php", "testdata/net_sieve.php", host, port, user}, rule("Two"),
 		"fileinto: yes\n", "line 2", "scripts: Réglages \"2\"\n", "active: Réglages \"2\"\n", "text: "+rule("Two"))
 	arrivesIn("Two")

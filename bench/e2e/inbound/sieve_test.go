@@ -23,6 +23,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var sieveRounds = flag.Int("sieve.rounds", 2, "rounds of TestSieve in which a node is killed")
@@ -65,34 +66,27 @@ func (s *sieveSink) Data(r io.Reader) error {
 	return err
 }
 
-func (w *sieveWorld) must(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
-}
-
 func newSieveWorld(t *testing.T) *sieveWorld {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(5+*sieveRounds)*time.Minute)
 	t.Cleanup(cancel)
 	w := &sieveWorld{T: t, ctx: ctx, sent: map[string][]string{}}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	w.must(err)
+	testkit.NoError(t, err)
 	sink := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &sieveSink{w: w}, nil }))
 	served := make(chan error, 1)
 	go func() { served <- sink.Serve(l) }()
-	t.Cleanup(func() { w.must(errors.Join(sink.Close(), <-served)) })
+	t.Cleanup(func() { testkit.NoError(t, errors.Join(sink.Close(), <-served)) })
 
 	dir, err := os.MkdirTemp("", "sieve") // short enough for sockets
-	w.must(err)
-	t.Cleanup(func() { w.must(os.RemoveAll(dir)) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, os.RemoveAll(dir)) })
 	bin, err := lab.Build(ctx, dir)
-	w.must(err)
+	testkit.NoError(t, err)
 	w.c, err = lab.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 3, Plain: true, Settings: func(string) string {
 		return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n", l.Addr())
 	}}.Start(ctx)
-	w.must(err)
-	t.Cleanup(func() { w.must(w.c.Stop()) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, w.c.Stop()) })
 	return w
 }
 
@@ -125,7 +119,7 @@ func (w *sieveWorld) send(node int, from, subject string, to ...string) (result 
 // count returns how many messages of a mailbox contain each text.
 func (w *sieveWorld) count(account lab.Account, mailbox string, texts ...string) []int {
 	var seen []faults.Seen
-	w.must(w.c.Wait(w.ctx, func() (bool, error) { // a group may be electing
+	testkit.NoError(w, w.c.Wait(w.ctx, func() (bool, error) { // a group may be electing
 		c, err := faults.Dial(w.c.Nodes[1], account)
 		if err == nil {
 			defer c.Close()
@@ -152,7 +146,7 @@ func (w *sieveWorld) await(account lab.Account, mailbox, text string) {
 }
 
 func (w *sieveWorld) awaitSent(to string) (text string) {
-	w.must(w.c.Wait(w.ctx, func() (bool, error) {
+	testkit.NoError(w, w.c.Wait(w.ctx, func() (bool, error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		text = strings.Join(w.sent[to], "")
@@ -166,7 +160,7 @@ func TestSieve(t *testing.T) {
 	w.rejections()
 	w.redirects()
 	w.twoCopies()
-	w.must(errors.Join(w.c.Check(w.ctx), w.c.Compare(w.ctx, w.c.Nodes[0])))
+	testkit.NoError(t, errors.Join(w.c.Check(w.ctx), w.c.Compare(w.ctx, w.c.Nodes[0])))
 }
 
 func (w *sieveWorld) rejections() {
@@ -179,19 +173,19 @@ func (w *sieveWorld) rejections() {
 			w.Fatalf("mail to %v: %v", to, err)
 		}
 	}
-	w.must(w.send(2, from, "mixed", a.Address, plain.Address))
+	testkit.NoError(w, w.send(2, from, "mixed", a.Address, plain.Address))
 	w.await(plain, "INBOX", "end of mixed")
 	w.await(a, "Junk", "end of ")
 
 	conn, err := net.Dial(map[bool]string{true: "unix", false: "tcp"}[filepath.IsAbs(w.c.Nodes[2].LMTP)], w.c.Nodes[2].LMTP)
-	w.must(err)
+	testkit.NoError(w, err)
 	c := smtp.NewClientLMTP(conn)
 	defer c.Close()
-	w.must(errors.Join(c.Mail(from, nil), c.Rcpt(a.Address, nil), c.Rcpt(plain.Address, nil)))
+	testkit.NoError(w, errors.Join(c.Mail(from, nil), c.Rcpt(a.Address, nil), c.Rcpt(plain.Address, nil)))
 	data, err := c.Data()
-	w.must(err)
+	testkit.NoError(w, err)
 	_, err = io.WriteString(data, "Subject: lmtp\r\n\r\nend of lmtp\r\n")
-	w.must(err)
+	testkit.NoError(w, err)
 	_, err = data.CloseWithLMTPResponse()
 	if each, _ := errors.AsType[smtp.LMTPDataError](err); each[a.Address] == nil || each[a.Address].Code != 550 || each[plain.Address] != nil {
 		w.Fatalf("LMTP: %v", err)
@@ -207,9 +201,9 @@ func (w *sieveWorld) redirects() {
 		else { redirect %q; }`, b.Address))
 	w.script(b.Address, fmt.Sprintf(`fileinto :create "Passed/On"; redirect %q;`, a.Address))
 	for _, subject := range []string{"out", "lost", "cycle"} {
-		w.must(w.send(2, "bo@remote.example", subject, a.Address))
+		testkit.NoError(w, w.send(2, "bo@remote.example", subject, a.Address))
 	}
-	w.must(w.send(2, plain.Address, "colleague", a.Address))
+	testkit.NoError(w, w.send(2, plain.Address, "colleague", a.Address))
 	if text := w.awaitSent("carl@other.example"); !strings.HasPrefix(text, "<fwd=") || !strings.Contains(text, "end of out") {
 		w.Fatal(text)
 	}
@@ -224,7 +218,7 @@ func (w *sieveWorld) twoCopies() {
 	const pairs = 4 // per round; an account sends at most 500 replies a day
 	// Each reply has a new recipient, and the default limit for those is lower.
 	_, _, err := w.c.CLI(w.ctx, w.c.Nodes[0], "config", "set", "outbound.new_recipients_per_day", "500")
-	w.must(err)
+	testkit.NoError(w, err)
 	a := w.c.Accounts[0]
 	w.script(a.Address, `vacation "away"; if duplicate { discard; }`)
 	var senders, texts []string
@@ -239,13 +233,13 @@ func (w *sieveWorld) twoCopies() {
 		}
 		victim, after := w.c.Nodes[round%3], rand.N(pairs)
 		for n := range 2 * pairs {
-			if w.must(<-results); n == after && round > 0 {
-				w.must(victim.Kill())
+			if testkit.NoError(w, <-results); n == after && round > 0 {
+				testkit.NoError(w, victim.Kill())
 			}
 		}
 		if round > 0 {
-			w.must(w.c.Serve(w.ctx, victim))
-			w.must(w.c.WaitHealthy(w.ctx, victim, 3))
+			testkit.NoError(w, w.c.Serve(w.ctx, victim))
+			testkit.NoError(w, w.c.WaitHealthy(w.ctx, victim, 3))
 		} else if reply := w.awaitSent(senders[0]); !strings.HasPrefix(reply, "<>DKIM-Signature:") {
 			w.Fatal(reply)
 		}
@@ -253,14 +247,14 @@ func (w *sieveWorld) twoCopies() {
 	// The queue shows every reply, also one whose sender was killed and is not replaced yet.
 	replies := map[string]map[string]bool{}
 	out, _, err := w.c.CLI(w.ctx, w.c.Nodes[0], "queue", "list", "--json", "--done")
-	w.must(err)
+	testkit.NoError(w, err)
 	var queue struct {
 		Entries []struct {
 			ID         string
 			Recipients []struct{ Address string }
 		}
 	}
-	w.must(json.Unmarshal([]byte(out), &queue))
+	testkit.NoError(w, json.Unmarshal([]byte(out), &queue))
 	for _, e := range queue.Entries {
 		to := e.Recipients[0].Address
 		if replies[to] == nil {

@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/cluster/host/ports"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
 
@@ -52,16 +53,16 @@ func newTrainingWorld(t *testing.T) *trainingWorld {
 	w := &trainingWorld{junkWorld: &junkWorld{T: t, ctx: ctx}, random: rand.New(rand.NewPCG(1, 2))}
 	dir := w.makeShortDir()
 	free, err := ports.Free(2)
-	w.must(err)
+	testkit.NoError(t, err)
 	w.filter = &rspamd{dir: dir, normal: free[0], controller: free[1]}
 	files := map[string]string{"tld": "net\n", "conf": fmt.Sprintf(classifierConfig, dir, free[0], free[1])}
 	for _, name := range []string{"classifier.conf", "altmail.lua"} {
 		text, err := os.ReadFile(filepath.Join("../../../deploy/filter", name))
-		w.must(err)
+		testkit.NoError(t, err)
 		files[name] = strings.NewReplacer("/run/altmail-redis", dir, "timeout = 5s", "timeout = 60s").Replace(string(text))
 	}
 	for name, text := range files {
-		w.must(os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	w.startRedis(dir)
 	w.start(w.filter)
@@ -69,17 +70,17 @@ func newTrainingWorld(t *testing.T) *trainingWorld {
 	w.until("rspamd", func() bool { return w.get(free[0], "/ping") != "" && w.get(free[1], "/ping") != "" })
 
 	bin, err := lab.Build(ctx, t.TempDir())
-	w.must(err)
+	testkit.NoError(t, err)
 	w.cluster, err = lab.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 1, Accounts: 1, Plain: true, Settings: func(string) string {
 		return fmt.Sprintf("[junk]\nrspamd = %q\nrspamd_controller = %q\ntimeout = \"2m\"\n", free[0], free[1])
 	}}.Start(ctx)
-	w.must(err)
+	testkit.NoError(t, err)
 	w.node = w.cluster.Nodes[0]
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(w.node.Log(40))
 		}
-		w.must(w.cluster.Stop())
+		testkit.NoError(t, w.cluster.Stop())
 	})
 	return w
 }
@@ -95,7 +96,7 @@ func (w *trainingWorld) compose(vocabulary string) string {
 
 func (w *trainingWorld) logIn() *client.IMAP {
 	c, err := client.DialIMAP(w.node.IMAP, w.cluster.Account.Address, w.cluster.Account.Password, 2*time.Minute)
-	w.must(err)
+	testkit.NoError(w, err)
 	w.Cleanup(func() { c.Close() })
 	return c
 }
@@ -104,7 +105,7 @@ func (w *trainingWorld) upload(mailbox, vocabulary string, count int) {
 	c := w.logIn()
 	for range count {
 		_, _, err := c.Append(mailbox, nil, []byte(w.compose(vocabulary)))
-		w.must(err)
+		testkit.NoError(w, err)
 	}
 }
 
@@ -136,7 +137,7 @@ func (w *trainingWorld) expectVerdicts(when string) {
 // askRedis runs a command, and returns its reply.
 func (w *trainingWorld) askRedis(args ...string) string {
 	out, err := exec.Command("redis-cli", append([]string{"-s", filepath.Join(w.filter.dir, "redis.sock")}, args...)...).Output()
-	w.must(err)
+	testkit.NoError(w, err)
 	return strings.TrimSpace(string(out))
 }
 
@@ -144,7 +145,7 @@ func TestTrainingOfRspamd(t *testing.T) {
 	t.Parallel()
 	w := newTrainingWorld(t)
 	w.awaitMetrics("renewals_total 1")
-	w.must(junk.ProveFilter(w.ctx, w.filter.normal, w.filter.controller, ""))
+	testkit.NoError(t, junk.ProveFilter(w.ctx, w.filter.normal, w.filter.controller, ""))
 	w.upload("Junk", "spam", 200)
 	w.upload("Archive", "good", 190)
 	w.until("the number of missing lessons", func() bool {
@@ -163,16 +164,16 @@ func TestTrainingOfRspamd(t *testing.T) {
 	c := w.logIn()
 	part := "--b\r\nContent-Type: text/plain\r\n\r\n" + strings.Repeat("lorem ipsum\r\n", 250)
 	_, _, err := c.Append("Junk", nil, []byte("Content-Type: multipart/mixed; boundary=b\r\n\r\n"+strings.Repeat(part, 8)+"--b--\r\n"))
-	w.must(err)
+	testkit.NoError(t, err)
 	w.awaitMetrics(`lessons_total{result="skipped"} 76`)
 
 	// A restart renews the classifier, which then has forgotten the deleted mail.
 	for _, command := range []string{"SELECT Archive", `STORE 201:* +FLAGS.SILENT (\Deleted)`, "CLOSE"} {
 		_, err := c.Do(command)
-		w.must(err)
+		testkit.NoError(t, err)
 	}
-	w.must(w.node.Kill())
-	w.must(w.cluster.Serve(w.ctx, w.node))
+	testkit.NoError(t, w.node.Kill())
+	testkit.NoError(t, w.cluster.Serve(w.ctx, w.node))
 	w.until("the renewal", func() bool {
 		w.expectVerdicts("during the renewal")
 		return w.hasMetrics(`learned{kind="wanted"} 200`)
@@ -182,9 +183,9 @@ func TestTrainingOfRspamd(t *testing.T) {
 	}
 
 	// After a reboot, even the first message is judged.
-	w.must(w.node.Kill())
+	testkit.NoError(t, w.node.Kill())
 	w.askRedis("FLUSHALL")
-	w.must(w.cluster.Serve(w.ctx, w.node))
+	testkit.NoError(t, w.cluster.Serve(w.ctx, w.node))
 	w.expectVerdicts("after a reboot")
 
 	w.askRedis("FLUSHALL")

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"altmail.se/altmail/bench/lab/namespace"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -184,7 +185,7 @@ func toUnicode(address string) string {
 func (s *site) start(t *testing.T, n int, zone *dnstest.Server) {
 	name := fmt.Sprintf("%ss%d.example.net", s.label, n)
 	domain, err := idna.ToASCII(name)
-	must(t, err)
+	testkit.NoError(t, err)
 	values, records := []string{"$D", domain}, ""
 	for i, h := range s.hosts {
 		ip, kind, mx := fmt.Sprintf("127.1.%d.%d", n, i+1), "A", fmt.Sprintf("mx%d.%s", i+1, domain)
@@ -249,9 +250,9 @@ func runCommand(t *testing.T, name string, args ...string) []byte {
 func startPostfix(t *testing.T) string {
 	dir := tempDir(t)
 	conf, log := filepath.Join(dir, "conf"), filepath.Join(dir, "log")
-	must(t, os.Mkdir(conf, 0o755))
-	must(t, os.Mkdir(filepath.Join(dir, "queue"), 0o755))
-	must(t, os.WriteFile(filepath.Join(conf, "main.cf"), fmt.Appendf(nil, `compatibility_level = 3.6
+	testkit.NoError(t, os.Mkdir(conf, 0o755))
+	testkit.NoError(t, os.Mkdir(filepath.Join(dir, "queue"), 0o755))
+	testkit.NoError(t, os.WriteFile(filepath.Join(conf, "main.cf"), fmt.Appendf(nil, `compatibility_level = 3.6
 queue_directory = %[1]s/queue
 data_directory = %[1]s/data
 maillog_file = %[1]s/log
@@ -287,7 +288,7 @@ var postfixResult = regexp.MustCompile(`/smtp\[\d+\]: \w+: to=<(.*?)>, .*? statu
 
 func readPostfixResults(t *testing.T, log string, results map[string]result) {
 	text, err := os.ReadFile(log)
-	must(t, err)
+	testkit.NoError(t, err)
 	tries := map[string]int{}
 	for _, m := range postfixResult.FindAllStringSubmatch(string(text), -1) {
 		to := toUnicode(m[1])

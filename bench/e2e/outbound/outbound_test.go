@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestOutgoing runs all cases. Those of the three nodes end with the loss of the majority.
@@ -48,7 +50,7 @@ func TestOutgoing(t *testing.T) {
 	wg.Wait()
 	run(t, "no majority", func(t *testing.T) { noMajority(t, p) })
 	run(t, "restart", func(t *testing.T) { restart(t, p) })
-	must(t, p.Compare(t.Context(), p.Nodes[0]))
+	testkit.NoError(t, p.Compare(t.Context(), p.Nodes[0]))
 }
 
 // noMajority kills two nodes while the third is in a session with an MX host. That node
@@ -75,7 +77,7 @@ func noMajority(t *testing.T, p *provider) {
 	u.send("before", "bo@"+d.domain)
 	until(t, "the connection", waiting.Load)
 	for _, n := range p.Nodes[1:] {
-		must(t, n.Kill())
+		testkit.NoError(t, n.Kill())
 	}
 	close(killed)
 	until(t, "DATA", func() bool { return d.Count("DATA") > 0 })
@@ -84,7 +86,7 @@ func noMajority(t *testing.T, p *provider) {
 
 	restarting.Store(true)
 	for _, n := range p.Nodes[1:] {
-		must(t, p.Serve(t.Context(), n))
+		testkit.NoError(t, p.Serve(t.Context(), n))
 	}
 	u.delivered(d, 1)
 }

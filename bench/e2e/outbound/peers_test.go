@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/bench/perf/peers"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // receiver is a real Postfix or Exim.
@@ -31,12 +32,12 @@ func startReceivers(t *testing.T, w *world) (all []receiver) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
-		must(t, start(r, ctx))
+		testkit.NoError(t, start(r, ctx))
 		t.Cleanup(func() {
 			if t.Failed() {
 				t.Logf("--- %s\n%s", name, r.Log())
 			}
-			must(t, r.Stop(context.Background()))
+			testkit.NoError(t, r.Stop(context.Background()))
 		})
 		w.publish("%s", d.records())
 		w.servePolicy(t, d, "mode: enforce\nmx: "+d.host)
@@ -52,7 +53,7 @@ func (r receiver) stored(u *user, to string) string {
 	var found []string
 	until(t, "mail for "+to, func() bool {
 		all, err := r.Messages()
-		must(t, err)
+		testkit.NoError(t, err)
 		for _, m := range all {
 			if strings.Contains(m, u.Address) && (strings.Contains(m, "Delivered-To: "+to) || strings.Contains(m, "Envelope-to: "+to)) {
 				found = append(found, m)

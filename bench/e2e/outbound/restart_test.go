@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // restart kills a node that has claimed two messages, after the other nodes. One has got its
@@ -39,18 +41,18 @@ func restart(t *testing.T, p *provider) {
 	u.send("unanswered", "bo@"+silent.domain)
 	until(t, "both dots", func() bool { return waiting.Load() == 2 })
 	for _, n := range p.Nodes[1:] {
-		must(t, n.Kill())
+		testkit.NoError(t, n.Kill())
 	}
 	close(killed)
 	until(t, "the receipt", func() bool {
 		b, err := os.ReadFile(filepath.Join(p.Nodes[0].DataDir, "receipts"))
-		must(t, err)
+		testkit.NoError(t, err)
 		return len(bytes.Trim(b, "\x00")) > 0
 	})
-	must(t, p.Nodes[0].Kill())
+	testkit.NoError(t, p.Nodes[0].Kill())
 	restarted.Store(true)
 	for _, n := range p.Nodes {
-		must(t, p.Serve(t.Context(), n))
+		testkit.NoError(t, p.Serve(t.Context(), n))
 	}
 	u.delivered(silent, 1)
 	u.delivered(answering, 1)

@@ -20,6 +20,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // verdicts returns the results of go-msgauth, dkimpy and pyspf. They see only the records
@@ -42,7 +43,7 @@ func (w *world) verdicts(t *testing.T, m Mail) []string {
 	results, err := dkim.VerifyWithOptions(strings.NewReader(m.Data), &dkim.VerifyOptions{
 		LookupTXT: func(name string) ([]string, error) { return resolver.LookupTXT(t.Context(), name+".") },
 	})
-	must(t, err)
+	testkit.NoError(t, err)
 	for _, r := range results {
 		all = append(all, fmt.Sprintf("go-msgauth %t %s", r.Err == nil, r.Domain))
 	}
@@ -82,7 +83,7 @@ func signed(t *testing.T, p *provider) {
 		}
 	}
 	parsed, err := mail.ReadMessage(strings.NewReader(m.Data))
-	must(t, err)
+	testkit.NoError(t, err)
 	if _, err := parsed.Header.Date(); err != nil || parsed.Header.Get("Message-ID") == "" || !strings.HasSuffix(m.Data, "\r\n\r\n"+body) {
 		t.Errorf("Date or Message-ID is missing, or the body has changed:\n%s", m.Data)
 	}
@@ -100,7 +101,7 @@ func signed(t *testing.T, p *provider) {
 // must not even see the envelope, and the message must stay in the queue.
 func transportSecurity(t *testing.T, p *provider) {
 	stranger, err := lab.NewAuthority(t.TempDir())
-	must(t, err)
+	testkit.NoError(t, err)
 	type shown func(t *testing.T, host string, pinned *lab.Certificate) *lab.Certificate
 	var (
 		pinned    shown = func(_ *testing.T, _ string, c *lab.Certificate) *lab.Certificate { return c }
@@ -170,7 +171,7 @@ func transportSecurity(t *testing.T, p *provider) {
 // servePolicy publishes an MTA-STS policy (RFC 8461 section 3).
 func (w *world) servePolicy(t *testing.T, d *destination, policy string) {
 	l, err := net.Listen("tcp", net.JoinHostPort(d.ip, w.policyPort))
-	must(t, err)
+	testkit.NoError(t, err)
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /.well-known/mta-sts.txt", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "version: STSv1\n%s\nmax_age: 86400\n", policy)

@@ -24,6 +24,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // security describes the TLS of a host. By default, it has a certificate for its name from an
@@ -59,16 +61,16 @@ func (c *security) prepare(t *testing.T, name, domain string) (func(net.Conn) ne
 		} else {
 			cert.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 		}
-		must(t, err)
+		testkit.NoError(t, err)
 		template.NotBefore, template.NotAfter = time.Now().Add(-48*time.Hour), time.Now().Add(48*time.Hour)
 		if change != nil {
 			change(template)
 		}
 		issuer = cmp.Or(issuer, cert)
 		cert.der, err = x509.CreateCertificate(rand.Reader, template, issuer.template, cert.key.Public(), issuer.key)
-		must(t, err)
+		testkit.NoError(t, err)
 		cert.spki, err = x509.MarshalPKIXPublicKey(cert.key.Public())
-		must(t, err)
+		testkit.NoError(t, err)
 		return cert
 	}
 	var authority *issued

@@ -19,6 +19,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // clientIP and clientName identify the user's machine. They must not leave the cluster.
@@ -40,7 +41,7 @@ func dial(t *testing.T, addr, hello string) *dialogue {
 	t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(clientIP)}}
 	conn, err := dialer.DialContext(t.Context(), "tcp", addr)
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	d := &dialogue{t: t, conn: conn, text: textproto.NewConn(conn)}
 	d.want("220", d.reply())
@@ -50,16 +51,16 @@ func dial(t *testing.T, addr, hello string) *dialogue {
 
 func (d *dialogue) reply() string {
 	d.t.Helper()
-	must(d.t, d.conn.SetDeadline(time.Now().Add(patience)))
+	testkit.NoError(d.t, d.conn.SetDeadline(time.Now().Add(patience)))
 	code, text, err := d.text.ReadResponse(0)
-	must(d.t, err)
+	testkit.NoError(d.t, err)
 	return fmt.Sprint(code, " ", text)
 }
 
 func (d *dialogue) say(line string) string {
 	d.t.Helper()
 	_, err := io.WriteString(d.conn, line+"\r\n")
-	must(d.t, err)
+	testkit.NoError(d.t, err)
 	return d.reply()
 }
 
@@ -155,7 +156,7 @@ func (u *user) inbox(text string) (found []string) {
 		if refusal, ok := errors.AsType[*imap.Error](err); ok && refusal.Code == imap.ResponseCodeUnavailable {
 			return false
 		}
-		must(u.t, err)
+		testkit.NoError(u.t, err)
 		return true
 	})
 	for _, m := range seen {

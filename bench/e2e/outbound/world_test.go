@@ -18,7 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ports"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -32,17 +32,10 @@ const (
 // sources are the addresses that the nodes send from.
 var sources = map[string]string{"node1": "127.0.2.1", "node2": "127.0.2.2", "node3": "127.0.2.3"}
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // until waits for a condition.
 func until(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	if !waittest.Poll(patience, 400*time.Millisecond, cond) {
+	if !testkit.Poll(patience, 400*time.Millisecond, cond) {
 		t.Fatalf("timed out waiting for %s", what)
 	}
 }
@@ -90,11 +83,11 @@ func newWorld(t *testing.T) *world {
 	w := &world{retry: `["1s", "2s"]`, resolvers: map[string]*dnstest.Server{}}
 	var err error
 	w.bin, err = lab.Build(t.Context(), dir)
-	must(t, err)
+	testkit.NoError(t, err)
 	w.ca, err = lab.NewAuthority(dir)
-	must(t, err)
+	testkit.NoError(t, err)
 	free, err := ports.Free(2)
-	must(t, err)
+	testkit.NoError(t, err)
 	w.smtpPort, w.policyPort = portOf(free[0]), portOf(free[1])
 	for node := range sources {
 		w.resolvers[node] = dnstest.Start(t, "")
@@ -164,7 +157,7 @@ func (d *destination) arrived(t *testing.T, n int) []Mail {
 func issue(t *testing.T, ca *lab.Certificate, names ...string) *lab.Certificate {
 	t.Helper()
 	cert, err := ca.Issue(names[0], names[1:]...)
-	must(t, err)
+	testkit.NoError(t, err)
 	return cert
 }
 
@@ -197,14 +190,14 @@ retry = %s
 `, w.resolvers[node].Addr, w.ca.CertFile, sources[node], w.smtpPort, w.policyPort, w.retry, outbound)
 		},
 	}.Start(ctx)
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, n := range c.Nodes {
 				t.Logf("--- %s\n%s", n.Name, n.Log(60))
 			}
 		}
-		must(t, c.Stop())
+		testkit.NoError(t, c.Stop())
 	})
 	return &provider{w, c}
 }
@@ -213,15 +206,15 @@ retry = %s
 // users of other servers may enter.
 func tempDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "out")
-	must(t, err)
-	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
-	must(t, os.Chmod(dir, 0o755))
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, os.RemoveAll(dir)) })
+	testkit.NoError(t, os.Chmod(dir, 0o755))
 	return dir
 }
 
 func writeFile(t *testing.T, text string) string {
 	path := filepath.Join(t.TempDir(), "file")
-	must(t, os.WriteFile(path, []byte(text), 0o600))
+	testkit.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
@@ -237,7 +230,7 @@ func (p *provider) cli(t *testing.T, args ...string) (out string) {
 			}
 			return false
 		}
-		must(t, err)
+		testkit.NoError(t, err)
 		out = text
 		return true
 	})
@@ -256,6 +249,6 @@ type entry struct {
 func (u *user) queue() []entry {
 	u.t.Helper()
 	var list struct{ Entries []entry }
-	must(u.t, json.Unmarshal([]byte(u.p.cli(u.t, "queue", "list", "--account", u.Address, "--done", "--json")), &list))
+	testkit.NoError(u.t, json.Unmarshal([]byte(u.p.cli(u.t, "queue", "list", "--account", u.Address, "--done", "--json")), &list))
 	return list.Entries
 }

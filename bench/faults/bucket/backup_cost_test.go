@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/bench/lab/delay"
 	"altmail.se/altmail/bench/lab/s3"
 	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var backupOther = flag.String("backup.other", "", "compare the costs of backups with those of this program, such as the previous release")
@@ -65,7 +66,7 @@ func (c *cluster) expungeEvery(n, last uint32) {
 
 func (c *cluster) countStoredBytes() (size int64) {
 	for o := range c.store.Client.ListObjectsIter(c.ctx, s3.Bucket, minio.ListObjectsOptions{Recursive: true}) {
-		c.must(o.Err)
+		testkit.NoError(c.t, o.Err)
 		size += o.Size
 	}
 	return size
@@ -82,12 +83,12 @@ func TestPruneFreesFullBucket(t *testing.T) {
 	c.expungeEvery(3, messages)
 	c.await("the second backup", pull)
 	before := c.countStoredBytes()
-	c.must(ceph.SetQuota(c.ctx, s3.Bucket, before+17<<20))
-	c.must(c.runBackup("prune", "--keep-daily", "1"))
+	testkit.NoError(t, ceph.SetQuota(c.ctx, s3.Bucket, before+17<<20))
+	testkit.NoError(t, c.runBackup("prune", "--keep-daily", "1"))
 	after := c.countStoredBytes()
 	t.Logf("from %d to %d bytes", before, after)
-	c.must(expect(after < before*9/10, "the prune freed too little"))
-	c.must(c.runBackup("drill", "--identity", c.identity))
+	testkit.NoError(t, expect(after < before*9/10, "the prune freed too little"))
+	testkit.NoError(t, c.runBackup("drill", "--identity", c.identity))
 }
 
 // meter is an endpoint of the store that is 30 ms away, and counts what it is sent.
@@ -107,8 +108,8 @@ func (c *cluster) startMeter() *meter {
 	}))
 	c.t.Cleanup(server.Close)
 	relay, err := delay.Listen("127.0.0.1:0", server.Listener.Addr().String(), delay.Fixed(30*time.Millisecond))
-	c.must(err)
-	c.t.Cleanup(func() { c.must(relay.Close()) })
+	testkit.NoError(c.t, err)
+	c.t.Cleanup(func() { testkit.NoError(c.t, relay.Close()) })
 	m.Endpoint = relay.Addr
 	return m
 }
@@ -130,7 +131,7 @@ func TestBackupCosts(t *testing.T) {
 			cmd.Dir = t.TempDir()
 			began := time.Now()
 			out, err := cmd.CombinedOutput()
-			c.must(expect(err == nil, "%q: %v: %s", cmd.Args, err, out))
+			testkit.NoError(t, expect(err == nil, "%q: %v: %s", cmd.Args, err, out))
 			t.Logf("measured %s, %s: %.1f s, %.1f CPU s, %d requests, %.2f MB written", name, filepath.Base(bin),
 				time.Since(began).Seconds(), (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds(),
 				m.requests.Swap(0), float64(m.bytes.Swap(0))/1e6)

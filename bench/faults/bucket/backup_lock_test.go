@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/ceph"
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -40,20 +41,20 @@ func startVault(t *testing.T) *vault {
 	servers, s := startCeph(t)
 	v := &vault{cluster: startClusterOn(t, s, lab.Launch{EraseWithin: time.Hour}), ceph: servers, dir: t.TempDir()}
 	guide, err := os.ReadFile(lockGuide)
-	v.must(err)
+	testkit.NoError(t, err)
 	v.guide = string(guide)
 	v.owner, err = servers.AddUser(v.ctx, "owner")
-	v.must(err)
+	testkit.NoError(t, err)
 	v.host, err = servers.AddUser(v.ctx, "backup-host")
-	v.must(err)
+	testkit.NoError(t, err)
 
 	blocks := regexp.MustCompile("(?s)```json\n(.*?)```").FindAllSubmatch(guide, -1)
 	v.policy = string(blocks[0][1])
-	v.must(os.WriteFile(filepath.Join(v.dir, "policy.json"), blocks[0][1], 0o600))
-	v.must(os.WriteFile(filepath.Join(v.dir, "lifecycle.json"), blocks[1][1], 0o600))
-	v.must(os.Symlink(v.owner.KeyFile, filepath.Join(v.dir, "owner.json")))
-	v.must(os.Symlink(v.identity, filepath.Join(v.dir, "altmail-identity.txt")))
-	v.must(os.Symlink(*program, filepath.Join(v.dir, "altmail")))
+	testkit.NoError(t, os.WriteFile(filepath.Join(v.dir, "policy.json"), blocks[0][1], 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(v.dir, "lifecycle.json"), blocks[1][1], 0o600))
+	testkit.NoError(t, os.Symlink(v.owner.KeyFile, filepath.Join(v.dir, "owner.json")))
+	testkit.NoError(t, os.Symlink(v.identity, filepath.Join(v.dir, "altmail-identity.txt")))
+	testkit.NoError(t, os.Symlink(*program, filepath.Join(v.dir, "altmail")))
 	v.playSection("Create the bucket")
 	return v
 }
@@ -66,7 +67,7 @@ func (v *vault) playSection(heading string) {
 	text = strings.ReplaceAll(text, "https://s3.example.org", "http://"+v.owner.Endpoint)
 	text = strings.ReplaceAll(text, "s3://s3.example.org", "s3+http://"+v.owner.Endpoint)
 	lines := regexp.MustCompile(`(?m)^\$ (.*)`).FindAllStringSubmatch(text, -1)
-	v.must(expect(len(lines) > 0, "no commands under %q", heading))
+	testkit.NoError(v.t, expect(len(lines) > 0, "no commands under %q", heading))
 	for _, line := range lines {
 		cmd := exec.CommandContext(v.ctx, "sh", "-c", line[1])
 		cmd.Dir = v.dir
@@ -76,7 +77,7 @@ func (v *vault) playSection(heading string) {
 		}
 		out, err := cmd.CombinedOutput()
 		v.t.Logf("%s\n%s", line[0], out)
-		v.must(err)
+		testkit.NoError(v.t, err)
 	}
 }
 
@@ -88,9 +89,9 @@ func (v *vault) runAs(user *s3.Access, wantCode int, verb string, flags ...strin
 	args := []string{"backup", verb, "--repo", user.AddressIn(vaultBucket, "altmail"), "--repo-keys", user.KeyFile}
 	for deadline := time.Now().Add(patience); ; {
 		result, err := v.Run(v.ctx, "", append(args, flags...)...)
-		v.must(err)
+		testkit.NoError(v.t, err)
 		if result.Code != unavailable || time.Now().After(deadline) {
-			v.must(expect(result.Code == wantCode, "want the exit code %d: %+v", wantCode, result))
+			testkit.NoError(v.t, expect(result.Code == wantCode, "want the exit code %d: %+v", wantCode, result))
 			return result.Stdout + result.Stderr
 		}
 	}
@@ -104,20 +105,20 @@ func (v *vault) pullBackup(wantCode int) string {
 // denyAction sets the guide's policy, with one more action that the host is denied.
 func (v *vault) denyAction(action string) {
 	policy := strings.Replace(v.policy, `"s3:DeleteObjectVersion"`, `"s3:DeleteObjectVersion", "`+action+`"`, 1)
-	v.must(v.owner.Client.SetBucketPolicy(v.ctx, vaultBucket, policy))
+	testkit.NoError(v.t, v.owner.Client.SetBucketPolicy(v.ctx, vaultBucket, policy))
 }
 
 func (v *vault) listObjects(prefix string, withVersions bool) []minio.ObjectInfo {
 	options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true, WithVersions: withVersions}
 	objects := slices.Collect(v.owner.Client.ListObjectsIter(v.ctx, vaultBucket, options))
 	for _, o := range objects {
-		v.must(o.Err)
+		testkit.NoError(v.t, o.Err)
 	}
 	return objects
 }
 
 func (v *vault) setDefaultRetention(days uint) {
-	v.must(v.owner.Client.SetObjectLockConfig(v.ctx, vaultBucket, new(minio.Compliance), &days, new(minio.Days)))
+	testkit.NoError(v.t, v.owner.Client.SetObjectLockConfig(v.ctx, vaultBucket, new(minio.Compliance), &days, new(minio.Days)))
 }
 
 // TestBackupSurvivesThief follows the guide. The thief even has the owner's keys.
@@ -132,7 +133,7 @@ func TestBackupSurvivesThief(t *testing.T) {
 	v.denyAction("s3:PutObjectRetention")
 	v.pullBackup(3)
 	v.runAs(v.host, 0, "pull", "--credential", v.credential)
-	v.must(v.owner.Client.SetBucketPolicy(v.ctx, vaultBucket, v.policy))
+	testkit.NoError(t, v.owner.Client.SetBucketPolicy(v.ctx, vaultBucket, v.policy))
 
 	v.expungeMail(v.mail.listStored()[:3]...)
 	v.deliverMail(v.mail, 2)
@@ -140,18 +141,18 @@ func TestBackupSurvivesThief(t *testing.T) {
 	v.pullBackup(0)
 	v.runAs(v.host, 0, "prune", "--keep-daily", "1")
 	out := v.runAs(v.host, 0, "prune", "--keep-daily", "1")
-	v.must(expect(strings.Contains(out, " 0 B freed") && strings.Contains(out, "old versions"), "prune: %s", out))
+	testkit.NoError(t, expect(strings.Contains(out, " 0 B freed") && strings.Contains(out, "old versions"), "prune: %s", out))
 	for _, o := range v.listObjects("altmail/packs/", false) {
 		_, until, err := v.owner.Client.GetObjectRetention(v.ctx, vaultBucket, o.Key, "")
-		v.must(err)
-		v.must(expect(time.Until(*until) > 29*24*time.Hour, "%s is locked until %s", o.Key, until))
+		testkit.NoError(t, err)
+		testkit.NoError(t, expect(time.Until(*until) > 29*24*time.Hour, "%s is locked until %s", o.Key, until))
 	}
 	v.playSection("Check the protection")
 
 	v.destroyRepository()
 	v.awaitLifecycle()
 	out = v.pullBackup(65)
-	v.must(expect(strings.Contains(out, "backup undelete"), "pull: %s", out))
+	testkit.NoError(t, expect(strings.Contains(out, "backup undelete"), "pull: %s", out))
 	v.playSection("After a theft")
 
 	planted := time.Now().Format(time.RFC3339Nano)
@@ -162,12 +163,12 @@ func TestBackupSurvivesThief(t *testing.T) {
 		v.runAs(v.owner, 0, "prune", "--keep-daily", "1")
 	}
 	out = v.pullBackup(0)
-	v.must(expect(strings.Contains(out, " 0 of them new"), "pull: %s", out))
+	testkit.NoError(t, expect(strings.Contains(out, " 0 of them new"), "pull: %s", out))
 	v.playSection("Check the protection")
 
 	v.killAll()
 	restored, err := v.Make(v.ctx, "restored", nil)
-	v.must(err)
+	testkit.NoError(t, err)
 	v.Nodes = append(v.Nodes, restored)
 	v.runAs(v.owner, 0, "restore", "--identity", v.identity, "--config", restored.Config, "--open")
 	v.serve(restored)
@@ -176,7 +177,7 @@ func TestBackupSurvivesThief(t *testing.T) {
 
 func (v *vault) putZeros(key string, size int64, options minio.PutObjectOptions) {
 	_, err := v.host.Client.PutObject(v.ctx, vaultBucket, key, bytes.NewReader(make([]byte, size)), size, options)
-	v.must(err)
+	testkit.NoError(v.t, err)
 }
 
 // destroyRepository tries to remove every version, overwrites every second file, and deletes all.
@@ -187,13 +188,13 @@ func (v *vault) destroyRepository() {
 		}
 		options := minio.RemoveObjectOptions{VersionID: o.VersionID, GovernanceBypass: true}
 		err := v.owner.Client.RemoveObject(v.ctx, vaultBucket, o.Key, options)
-		v.must(expect(minio.ToErrorResponse(err).Code == "AccessDenied", "removing a version of %s: %v", o.Key, err))
+		testkit.NoError(v.t, expect(minio.ToErrorResponse(err).Code == "AccessDenied", "removing a version of %s: %v", o.Key, err))
 	}
 	for i, o := range v.listObjects("", false) {
 		if i%2 == 0 {
 			v.putZeros(o.Key, o.Size, minio.PutObjectOptions{})
 		}
-		v.must(v.host.Client.RemoveObject(v.ctx, vaultBucket, o.Key, minio.RemoveObjectOptions{}))
+		testkit.NoError(v.t, v.host.Client.RemoveObject(v.ctx, vaultBucket, o.Key, minio.RemoveObjectOptions{}))
 	}
 }
 
@@ -204,11 +205,11 @@ func (v *vault) awaitLifecycle() {
 	until := time.Now().Add(20 * time.Second).Truncate(time.Second)
 	v.putZeros(key, 10, minio.PutObjectOptions{Mode: minio.Compliance, RetainUntilDate: until})
 	extension := minio.PutObjectRetentionOptions{Mode: new(minio.Compliance), RetainUntilDate: new(until.Add(time.Second))}
-	v.must(v.host.Client.PutObjectRetention(v.ctx, vaultBucket, key, extension))
-	v.must(v.host.Client.RemoveObject(v.ctx, vaultBucket, key, minio.RemoveObjectOptions{}))
+	testkit.NoError(v.t, v.host.Client.PutObjectRetention(v.ctx, vaultBucket, key, extension))
+	testkit.NoError(v.t, v.host.Client.RemoveObject(v.ctx, vaultBucket, key, minio.RemoveObjectOptions{}))
 	v.await("the lifecycle rule", func() error {
 		_, err := v.ceph.Run(v.ctx, "radosgw-admin", "lc", "process", "--rgw-lc-debug-interval=1")
-		v.must(err)
+		testkit.NoError(v.t, err)
 		left := v.listObjects(key, true)
 		return expect(len(left) == 0, "%d versions are left", len(left))
 	})
@@ -227,15 +228,15 @@ func TestPullsWithoutDelete(t *testing.T) {
 	for _, o := range v.listObjects("altmail/index/", false) {
 		indexBytes += o.Size
 	}
-	v.must(expect(indexBytes < pulls*2000, "the index has %d bytes", indexBytes))
+	testkit.NoError(t, expect(indexBytes < pulls*2000, "the index has %d bytes", indexBytes))
 	v.runAs(v.host, 0, "restore", "--identity", v.identity, "--account", v.Account.Address, "--out", filepath.Join(v.dir, "mail"))
 	v.runAs(v.host, 77, "prune", "--keep-daily", "1")
 	snapshots := len(v.listObjects("altmail/snapshots/", false))
-	v.must(expect(snapshots == pulls, "%d snapshots", snapshots))
+	testkit.NoError(t, expect(snapshots == pulls, "%d snapshots", snapshots))
 
 	v.runAs(v.owner, 0, "prune", "--keep-daily", "1")
 	left := len(v.listObjects("altmail/index/", false)) + len(v.listObjects("altmail/locks/", false))
-	v.must(expect(left <= 2, "the prune left %d index files and locks", left))
+	testkit.NoError(t, expect(left <= 2, "the prune left %d index files and locks", left))
 	v.pullBackup(0)
 	v.runAs(v.host, 0, "drill", "--identity", v.identity)
 }

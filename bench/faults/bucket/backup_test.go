@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // runBackup runs a verb of altmail backup on a repository in the store.
@@ -25,7 +26,7 @@ func (c *cluster) runBackup(verb string, flags ...string) error {
 // listPacks returns the keys of the repository's packs.
 func (c *cluster) listPacks() []string {
 	keys, err := c.store.ListBodies(c.ctx, "backup/packs/")
-	c.must(err)
+	testkit.NoError(c.t, err)
 	return keys
 }
 
@@ -47,25 +48,25 @@ func TestBackupInStore(t *testing.T) {
 	c.killAll()
 	// A prune leaves the packs that it has replaced to the next one.
 	for range 2 {
-		c.must(c.runBackup("prune", "--keep-daily", "1"))
+		testkit.NoError(t, c.runBackup("prune", "--keep-daily", "1"))
 	}
 	packs := c.listPacks()
 	if !slices.ContainsFunc(firstPacks, func(key string) bool { return !slices.Contains(packs, key) }) {
 		t.Errorf("the prunes removed none of the packs %q", firstPacks)
 	}
 
-	c.must(c.store.Stop())
-	c.must(c.store.Restart(c.ctx))
+	testkit.NoError(t, c.store.Stop())
+	testkit.NoError(t, c.store.Restart(c.ctx))
 	for _, key := range objects {
-		c.must(c.store.Client.RemoveObject(c.ctx, s3.Bucket, key, minio.RemoveObjectOptions{}))
+		testkit.NoError(t, c.store.Client.RemoveObject(c.ctx, s3.Bucket, key, minio.RemoveObjectOptions{}))
 	}
-	c.must(c.runBackup("verify", "--read-data"))
-	c.must(c.runBackup("drill", "--identity", c.identity))
+	testkit.NoError(t, c.runBackup("verify", "--read-data"))
+	testkit.NoError(t, c.runBackup("drill", "--identity", c.identity))
 
 	restored, err := c.Make(c.ctx, "restored", nil)
-	c.must(err)
+	testkit.NoError(t, err)
 	c.Nodes = append(c.Nodes, restored)
-	c.must(c.runBackup("restore", "--identity", c.identity, "--config", restored.Config, "--open",
+	testkit.NoError(t, c.runBackup("restore", "--identity", c.identity, "--config", restored.Config, "--open",
 		"--bucket", c.store.Address(""), "--s3-keys", c.store.KeyFile))
 	c.serve(restored)
 	c.awaitStatus("the restored bodies", func(s lab.BucketStatus) bool { return s.Offloaded == 8 && s.Local == 4 })

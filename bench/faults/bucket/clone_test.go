@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // relay forwards the connections of l until the test ends, and returns its address.
@@ -43,30 +44,30 @@ func (c *cluster) relay(l net.Listener, dial func() (net.Conn, error)) string {
 // and reach only the store.
 func (c *cluster) copyCluster() *cluster {
 	network, err := lan.Open(rand.Uint64(), slog.New(slog.DiscardHandler))
-	c.must(err)
+	testkit.NoError(c.t, err)
 	clone := *c
 	clone.Cluster = &lab.Cluster{Bin: c.Bin, Dir: c.t.TempDir(), Net: network}
 	clone.mail = &ledger{account: c.Account, fates: maps.Clone(c.mail.fates), sums: maps.Clone(c.mail.sums)}
 	c.t.Cleanup(clone.stopNodes)
 	host, err := network.AddHost("clone")
-	c.must(err)
+	testkit.NoError(c.t, err)
 	endpoint := c.store.Endpoint
 	l, err := host.Listen(endpoint)
-	c.must(err)
+	testkit.NoError(c.t, err)
 	c.relay(l, func() (net.Conn, error) { return net.Dial("tcp", endpoint) })
 	expose := func(addr string) string {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		c.must(err)
+		testkit.NoError(c.t, err)
 		return c.relay(l, func() (net.Conn, error) { return host.Dial(addr, patience) })
 	}
 	for _, n := range c.Nodes {
 		dir := filepath.Join(clone.Dir, n.Name)
 		twin := &lab.Node{Name: n.Name, Config: filepath.Join(dir, filepath.Base(n.Config)), Host: host, SMTP: expose(n.SMTP), IMAP: expose(n.IMAP)}
-		c.must(os.Mkdir(dir, 0o700))
-		c.must(exec.Command("cp", "-a", n.DataDir, filepath.Join(filepath.Dir(n.Config), "unlock.key"), dir).Run())
+		testkit.NoError(c.t, os.Mkdir(dir, 0o700))
+		testkit.NoError(c.t, exec.Command("cp", "-a", n.DataDir, filepath.Join(filepath.Dir(n.Config), "unlock.key"), dir).Run())
 		config, err := os.ReadFile(n.Config)
-		c.must(err)
-		c.must(os.WriteFile(twin.Config, []byte(strings.ReplaceAll(string(config), c.Dir, clone.Dir)), 0o600))
+		testkit.NoError(c.t, err)
+		testkit.NoError(c.t, os.WriteFile(twin.Config, []byte(strings.ReplaceAll(string(config), c.Dir, clone.Dir)), 0o600))
 		clone.Nodes = append(clone.Nodes, twin)
 	}
 	return &clone
@@ -82,7 +83,7 @@ func TestClone(t *testing.T) {
 	c.killAll()
 	clone := c.copyCluster()
 	for _, n := range c.Nodes {
-		c.must(c.StartNode(c.ctx, n))
+		testkit.NoError(t, c.StartNode(c.ctx, n))
 	}
 	clone.serve(clone.Nodes...)
 	for i, each := range []*cluster{c, clone} {

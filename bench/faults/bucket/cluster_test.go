@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -85,22 +86,22 @@ func startClusterOn(t *testing.T, s *store, l lab.Launch) *cluster {
 	l.Bin = cmp.Or(l.Bin, *program)
 	l.Dir, l.Nodes, l.MailGroups, l.Plain, l.EraseWithin = t.TempDir(), 3, 1, true, cmp.Or(l.EraseWithin, eraseWithin)
 	c.Cluster, err = l.Start(ctx)
-	c.must(err)
+	testkit.NoError(t, err)
 	t.Cleanup(c.stopNodes)
 	c.mail = newLedger(c.Account)
 	if l.Bin != *program {
 		c.Bin = *program
 		for _, n := range []*lab.Node{c.Nodes[0], c.Nodes[2]} {
-			c.must(n.Terminate())
+			testkit.NoError(t, n.Terminate())
 			c.serve(n)
 			c.awaitHealthy()
 		}
 	}
 	id, err := age.GenerateX25519Identity()
-	c.must(err)
+	testkit.NoError(t, err)
 	c.credential = filepath.Join(t.TempDir(), "credential")
 	c.identity = filepath.Join(t.TempDir(), "identity")
-	c.must(os.WriteFile(c.identity, []byte(id.String()+"\n"), 0o600))
+	testkit.NoError(t, os.WriteFile(c.identity, []byte(id.String()+"\n"), 0o600))
 	c.run("backup", "grant", "add", "test", "--recipient", id.Recipient().String(), "--out", c.credential)
 	c.run("bucket", "attach", c.store.Address(""), "--s3-keys", c.store.KeyFile, "--after", "0s", "--min-size", "1")
 	return c
@@ -118,14 +119,7 @@ func (c *cluster) stopNodes() {
 			c.t.Logf("--- %s\n%s", n.Name, n.Log(30))
 		}
 	}
-	c.must(c.Stop())
-}
-
-func (c *cluster) must(err error) {
-	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	testkit.NoError(c.t, c.Stop())
 }
 
 // await calls try until it succeeds. It ends the test early if something else has failed.
@@ -179,7 +173,7 @@ func (c *cluster) run(args ...string) {
 func (c *cluster) serve(nodes ...*lab.Node) {
 	c.t.Helper()
 	for _, n := range nodes {
-		c.must(c.StartNode(c.ctx, n))
+		testkit.NoError(c.t, c.StartNode(c.ctx, n))
 	}
 	for _, n := range nodes {
 		c.await(n.Name+" to serve", func() error { _, err := c.Status(c.ctx, n); return err })
@@ -189,7 +183,7 @@ func (c *cluster) serve(nodes ...*lab.Node) {
 func (c *cluster) killAll() (killed []*lab.Node) {
 	killed = c.listServing()
 	for _, n := range killed {
-		c.must(n.Kill())
+		testkit.NoError(c.t, n.Kill())
 	}
 	return killed
 }
@@ -249,16 +243,16 @@ func (c *cluster) awaitHealthy() {
 func (c *cluster) mustListBodies() []string {
 	c.t.Helper()
 	keys, err := c.store.ListBodies(c.ctx, "")
-	c.must(err)
+	testkit.NoError(c.t, err)
 	return keys
 }
 
 func (c *cluster) readObject(key string) []byte {
 	c.t.Helper()
 	o, err := c.store.Client.GetObject(c.ctx, s3.Bucket, key, minio.GetObjectOptions{})
-	c.must(err)
+	testkit.NoError(c.t, err)
 	data, err := io.ReadAll(o)
-	c.must(errors.Join(err, o.Close()))
+	testkit.NoError(c.t, errors.Join(err, o.Close()))
 	return data
 }
 

@@ -14,19 +14,20 @@ import (
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func (c *cluster) addAccount(name string) *ledger {
 	c.t.Helper()
 	a := lab.Account{Address: name + "@altmail.example", Password: "a moose in the garden"}
-	c.must(c.AddAccount(c.ctx, c.listServing()[0], a))
+	testkit.NoError(c.t, c.AddAccount(c.ctx, c.listServing()[0], a))
 	return newLedger(a)
 }
 
 func (c *cluster) scanFiles(path string, atLeast int64, needles ...faults.Needle) {
 	c.t.Helper()
 	found, read, err := faults.Scan(path, needles)
-	c.must(err)
+	testkit.NoError(c.t, err)
 	if len(found) > 0 || read < atLeast {
 		c.t.Errorf("%d bytes in %s hold %q", read, path, found)
 	}
@@ -49,7 +50,7 @@ func TestNoiseAndErasure(t *testing.T) {
 	for _, text := range [][]byte{noise, noise[:900]} {
 		for _, to := range []lab.Account{c.Account, closed.account} {
 			raw := fmt.Appendf(nil, "From: writer@example.org\r\nSubject: %s\r\n\r\n%s\r\n", subject, text)
-			c.must(client.Deliver(c.Nodes[0].SMTP, false, "writer@example.org", []string{to.Address}, raw, patience)[0].Err)
+			testkit.NoError(t, client.Deliver(c.Nodes[0].SMTP, false, "writer@example.org", []string{to.Address}, raw, patience)[0].Err)
 		}
 	}
 	c.awaitStatus("the new bodies to leave", func(s lab.BucketStatus) bool { return s.Local == 0 && s.Offloaded == len(kept)+4 })
@@ -59,9 +60,9 @@ func TestNoiseAndErasure(t *testing.T) {
 	}
 	keys, objects := c.awaitObjects(), t.TempDir()
 	marks, err := c.store.ListMarks(c.ctx)
-	c.must(err)
+	testkit.NoError(t, err)
 	for _, key := range append(keys, slices.Max(marks)) {
-		c.must(os.WriteFile(filepath.Join(objects, strings.ReplaceAll(key, "/", "_")), c.readObject(key), 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(objects, strings.ReplaceAll(key, "/", "_")), c.readObject(key), 0o600))
 	}
 	c.scanFiles(objects, 300_000, needles...)
 	if !*useCeph { // its disk is too large to search
@@ -76,13 +77,13 @@ func TestNoiseAndErasure(t *testing.T) {
 	}
 	for _, command := range []string{"bucket status --json", "cluster status --json", "audit list", "stats"} {
 		out, _, err := c.CLI(c.ctx, c.Nodes[0], strings.Fields(command)...)
-		if c.must(err); strings.Contains(out, c.store.SecretKey) {
+		if testkit.NoError(t, err); strings.Contains(out, c.store.SecretKey) {
 			t.Errorf("altmail %s prints the secret key", command)
 		}
 	}
 
 	c.run("account", "close", "--now", "--yes", closed.account.Address)
-	c.must(c.mail.useInbox(c.Nodes[1], patience, func(conn *client.IMAP) error {
+	testkit.NoError(t, c.mail.useInbox(c.Nodes[1], patience, func(conn *client.IMAP) error {
 		_, err := conn.DoAll(`STORE 9:10 +FLAGS (\Deleted)`, "EXPUNGE")
 		return err
 	}))

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/garage"
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // awaitUpload waits for an object that is not in the bucket yet.
@@ -39,12 +40,12 @@ func TestStoreFaults(t *testing.T) {
 	stop := c.startLoad()
 	for round := range *rounds {
 		c.awaitUpload()
-		c.must(nodes[1+round%2].Kill())
+		testkit.NoError(t, nodes[1+round%2].Kill())
 		c.awaitMarks(2)
 		c.awaitUpload()
-		c.must(nodes[[]int{2, 0}[round%2]].Kill()) // first not the endpoint, then it
+		testkit.NoError(t, nodes[[]int{2, 0}[round%2]].Kill()) // first not the endpoint, then it
 		c.awaitWarning("bucket_unreachable")
-		c.must(c.store.Restart(c.ctx))
+		testkit.NoError(t, c.store.Restart(c.ctx))
 	}
 	c.awaitUpload()
 	stop()
@@ -59,16 +60,16 @@ func TestLeaderFaults(t *testing.T) {
 	for range *rounds {
 		leader := c.findLeader()
 		c.awaitUpload()
-		c.must(leader.Kill())
+		testkit.NoError(t, leader.Kill())
 		c.awaitUpload()
 		c.serve(leader)
 
 		leader = c.findLeader()
 		c.awaitUpload()
 		paused.Store(leader, true)
-		c.must(leader.Signal(syscall.SIGSTOP))
+		testkit.NoError(t, leader.Signal(syscall.SIGSTOP))
 		c.awaitMarks(3)
-		c.must(leader.Signal(syscall.SIGCONT))
+		testkit.NoError(t, leader.Signal(syscall.SIGCONT))
 		paused.Delete(leader)
 		c.awaitUpload()
 	}
@@ -82,9 +83,7 @@ func TestFullStore(t *testing.T) {
 	var disks []string
 	for range 3 {
 		dir := t.TempDir()
-		if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=32m"); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=32m"))
 		t.Cleanup(func() {
 			if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
 				t.Error(err)
@@ -112,7 +111,7 @@ func TestFullStore(t *testing.T) {
 	c.await("all mail", func() error { return c.mail.verify(t, c.Nodes[1]) })
 	c.expungeMail(c.mail.listStored()[8:12]...)
 	for _, dir := range disks {
-		c.must(os.Remove(filepath.Join(dir, "filler")))
+		testkit.NoError(t, os.Remove(filepath.Join(dir, "filler")))
 	}
 	c.verifyAll(c.mail)
 }
@@ -120,7 +119,7 @@ func TestFullStore(t *testing.T) {
 func (c *cluster) writeObject(key string, data []byte) {
 	c.t.Helper()
 	_, err := c.store.Client.PutObject(c.ctx, s3.Bucket, key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableContentSha256: true})
-	c.must(err)
+	testkit.NoError(c.t, err)
 }
 
 // TestDamagedObjects deletes and alters objects. Their messages are unavailable but stay, the
@@ -141,7 +140,7 @@ func TestDamagedObjects(t *testing.T) {
 	}
 
 	// The sweep finds a deleted object without a reader.
-	c.must(c.store.Client.RemoveObject(c.ctx, s3.Bucket, keys[0], minio.RemoveObjectOptions{}))
+	testkit.NoError(t, c.store.Client.RemoveObject(c.ctx, s3.Bucket, keys[0], minio.RemoveObjectOptions{}))
 	c.awaitWarning("bucket_objects_missing")
 	flipBit(keys[1], 200)
 	c.writeObject(keys[2], saved[keys[2]][:1000])
@@ -196,9 +195,7 @@ func TestSeededBugs(t *testing.T) {
 	} {
 		t.Run(bug.name, func(t *testing.T) {
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug.name)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			out, err := exec.CommandContext(t.Context(), os.Args[0], "-test.run", bug.test+"$", "-altmail", bin).CombinedOutput()
 			if err == nil || !strings.Contains(string(out), bug.finding) {
 				t.Errorf("%s does not find the bug: %v\n%s", bug.test, err, out)

@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 type fate int
@@ -196,7 +197,7 @@ func (c *cluster) deliverMail(l *ledger, n int) {
 
 func (c *cluster) expungeMail(names ...string) {
 	c.t.Helper()
-	c.must(c.mail.useInbox(c.listServing()[0], patience, func(conn *client.IMAP) (err error) {
+	testkit.NoError(c.t, c.mail.useInbox(c.listServing()[0], patience, func(conn *client.IMAP) (err error) {
 		for _, name := range names {
 			err = errors.Join(err, c.mail.expunge(c.t, conn, name))
 		}

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // measureBodies returns the disk space that a node's body store takes, in bytes.
@@ -32,11 +33,11 @@ func measureBodies(n *lab.Node) (sum int64, err error) {
 // offloadWithout delivers and offloads mail while a node is down, and then reads all mail there.
 // It reports whether the node has installed a state.
 func (c *cluster) offloadWithout(absent *lab.Node, deliveries int) bool {
-	c.must(absent.Kill())
+	testkit.NoError(c.t, absent.Kill())
 	c.deliverMail(c.mail, deliveries)
 	c.run("bucket", "set", "--after", "0s")
 	c.awaitOffloaded()
-	c.must(c.StartNode(c.ctx, absent))
+	testkit.NoError(c.t, c.StartNode(c.ctx, absent))
 	c.await("all mail at "+absent.Name, func() error { return c.mail.verify(c.t, absent) })
 	c.awaitHealthy()
 	return strings.Contains(absent.Log(1<<20), "state-installed")
@@ -62,7 +63,7 @@ func TestMembers(t *testing.T) {
 	c.run("bucket", "set", "--after", "1d")
 	c.deliverMail(c.mail, 40)
 	before, err := measureBodies(c.Nodes[0])
-	if c.must(err); before < 1_000_000 {
+	if testkit.NoError(t, err); before < 1_000_000 {
 		t.Fatalf("the bodies take only %d bytes", before)
 	}
 
@@ -71,9 +72,9 @@ func TestMembers(t *testing.T) {
 	}
 
 	joiner, err := c.Make(c.ctx, "n4", nil)
-	c.must(err)
+	testkit.NoError(t, err)
 	c.Nodes = append(c.Nodes, joiner)
-	c.must(c.Join(c.ctx, joiner, c.Nodes[0]))
+	testkit.NoError(t, c.Join(c.ctx, joiner, c.Nodes[0]))
 	c.await("all mail at the new node", func() error { return c.mail.verify(t, joiner) })
 	c.awaitHealthy()
 	if size, err := measureBodies(joiner); err != nil || size > before/4 {
@@ -81,14 +82,14 @@ func TestMembers(t *testing.T) {
 	}
 
 	// The install and the join have brought what lists need.
-	c.must(c.store.Stop())
+	testkit.NoError(t, c.store.Stop())
 	c.serve(c.killAll()...) // empties the caches
 	for _, n := range c.Nodes {
 		c.await("the list at "+n.Name, func() error {
 			return c.mail.useInbox(n, patience, func(conn *client.IMAP) error { return c.mail.verifyList(t, conn) })
 		})
 	}
-	c.must(c.store.Restart(c.ctx))
+	testkit.NoError(t, c.store.Restart(c.ctx))
 	c.awaitHealthy()
 
 	c.run("cluster", "add-group")
@@ -118,7 +119,7 @@ func TestDetach(t *testing.T) {
 	leader := c.findLeader()
 	c.run("bucket", "detach", "--no-wait")
 	c.awaitStatus("the first bodies to return", func(s lab.BucketStatus) bool { return s.Offloaded < 40 })
-	c.must(leader.Kill())
+	testkit.NoError(t, leader.Kill())
 	c.writeObject(withheld, saved)
 	c.awaitStatus("the end of the detach", func(s lab.BucketStatus) bool { return !s.Attached })
 	stop()
@@ -126,7 +127,7 @@ func TestDetach(t *testing.T) {
 		marks, err := c.store.ListMarks(c.ctx)
 		return errors.Join(err, expect(len(marks)+len(c.mustListBodies()) == 0, "marks %q, objects %q", marks, c.mustListBodies()))
 	})
-	c.must(errors.Join(c.store.Stop(), os.RemoveAll(c.store.dir)))
+	testkit.NoError(t, errors.Join(c.store.Stop(), os.RemoveAll(c.store.dir)))
 	c.serve(leader)
 	c.awaitHealthy()
 	c.verifyMail(c.mail)

@@ -20,6 +20,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // maildir is a directory that mbsync keeps equal to the INBOX, in both directions.
@@ -52,12 +53,12 @@ SyncState *
 func (c *cluster) newMaildir(n *lab.Node) *maildir {
 	m := &maildir{c, c.t.TempDir()}
 	conn, err := tls.Dial("tcp", n.IMAPS, &tls.Config{InsecureSkipVerify: true}) // to learn the certificate
-	c.must(err)
+	testkit.NoError(c.t, err)
 	defer conn.Close()
 	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: conn.ConnectionState().PeerCertificates[0].Raw})
 	host, port, err := net.SplitHostPort(n.IMAPS)
 	config := fmt.Appendf(nil, mbsyncConfig, host, port, c.Account.Address, c.Account.Password, m.dir)
-	c.must(errors.Join(err, os.WriteFile(m.dir+"/node.pem", certificate, 0o600), os.WriteFile(m.dir+"/config", config, 0o600)))
+	testkit.NoError(c.t, errors.Join(err, os.WriteFile(m.dir+"/node.pem", certificate, 0o600), os.WriteFile(m.dir+"/config", config, 0o600)))
 	return m
 }
 
@@ -74,10 +75,10 @@ var trackingHeader = regexp.MustCompile("X-TUID: .*\n")
 // listMail returns the sorted subjects of the messages, which must be intact.
 func (m *maildir) listMail() (names []string) {
 	files, err := filepath.Glob(m.dir + "/INBOX/[cn][ue][rw]/*")
-	m.must(err)
+	testkit.NoError(m.t, err)
 	for _, file := range files {
 		raw, err := os.ReadFile(file)
-		m.must(err)
+		testkit.NoError(m.t, err)
 		name, bad := client.Judge([]byte(strings.ReplaceAll(trackingHeader.ReplaceAllString(string(raw), ""), "\n", "\r\n")), true)
 		if names = append(names, name); bad != "" {
 			m.t.Errorf("%s: %s", file, bad)
@@ -126,8 +127,8 @@ func TestOutage(t *testing.T) {
 	} {
 		// The restart empties the caches. One node also loses its search index.
 		killed := c.killAll()
-		c.must(os.RemoveAll(filepath.Join(c.Nodes[2].DataDir, "search")))
-		c.must(outage.begin())
+		testkit.NoError(t, os.RemoveAll(filepath.Join(c.Nodes[2].DataDir, "search")))
+		testkit.NoError(t, outage.begin())
 		c.serve(killed...)
 		c.deliverMail(c.mail, 2)
 		names := c.mail.listStored()
@@ -149,7 +150,7 @@ func TestOutage(t *testing.T) {
 		}
 		c.awaitWarning("bucket_unreachable")
 
-		c.must(outage.end())
+		testkit.NoError(t, outage.end())
 		for _, n := range c.Nodes {
 			c.await("all mail at "+n.Name, func() error { return c.mail.verify(t, n) })
 		}

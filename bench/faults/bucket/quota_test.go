@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestQuota restarts the nodes and deletes mail while a bucket in Ceph is over its quota. The status
@@ -23,7 +24,7 @@ func TestQuota(t *testing.T) {
 	for _, key := range c.awaitObjects() {
 		size += int64(len(c.readObject(key))+unit-1) / unit * unit
 	}
-	c.must(ceph.SetQuota(c.ctx, s3.Bucket, size-unit))
+	testkit.NoError(t, ceph.SetQuota(c.ctx, s3.Bucket, size-unit))
 	c.serve(c.killAll()...)
 	c.await("all mail", func() error { return c.mail.verify(t, c.Nodes[0]) })
 	c.expungeMail(c.mail.listStored()[:4]...)
@@ -34,7 +35,7 @@ func TestQuota(t *testing.T) {
 		t.Errorf("only %d objects remain, although the store took no mark", len(keys))
 	}
 
-	c.must(ceph.SetQuota(c.ctx, s3.Bucket, size))
+	testkit.NoError(t, ceph.SetQuota(c.ctx, s3.Bucket, size))
 	c.await("the objects of deleted mail to leave", func() error {
 		keys, err := c.store.ListBodies(c.ctx, "")
 		return errors.Join(err, expect(len(keys) == 4, "%d objects", len(keys)))

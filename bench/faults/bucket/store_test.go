@@ -10,6 +10,7 @@ import (
 	"altmail.se/altmail/bench/lab/ceph"
 	"altmail.se/altmail/bench/lab/garage"
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var useCeph = flag.Bool("ceph", false, "test with Ceph instead of Garage")
@@ -46,9 +47,7 @@ func startGarage(t *testing.T, o garage.Options) ([]*garage.Node, *store) {
 	}
 	o.Dir = t.TempDir()
 	c, err := garage.Start(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	stopAtEnd(t, c)
 	return c.Nodes, &store{c.Access, c, o.Dir}
 }
@@ -60,9 +59,7 @@ func startCeph(t *testing.T) (*ceph.Cluster, *store) {
 	}
 	dir := t.TempDir()
 	c, err := ceph.Start(t.Context(), dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	stopAtEnd(t, c)
 	return c, &store{c.Access, c, dir}
 }

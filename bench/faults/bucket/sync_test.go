@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/bench/lab/delay"
 	"altmail.se/altmail/bench/lab/s3"
 	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -28,18 +29,14 @@ var (
 func startDistantStore(t *testing.T) *store {
 	s := startStore(t)
 	relay, err := delay.Listen("127.0.0.1:0", s.Endpoint, delay.Fixed(30*time.Millisecond))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := relay.Close(); err != nil {
 			t.Error(err)
 		}
 	})
 	s.Access, err = s3.NewAccess(t.TempDir(), relay.Addr, s.Region, s.AccessKey, s.SecretKey)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return s
 }
 
@@ -52,7 +49,7 @@ func TestDownloadTimes(t *testing.T) {
 	}
 	c := startClusterOn(t, startDistantStore(t), lab.Launch{Bin: *syncOther})
 	c.run("bucket", "set", "--after", "1d", "--min-size", "32KiB")
-	c.must(c.mail.useInbox(c.Nodes[0], patience, appendMixedMail))
+	testkit.NoError(t, c.mail.useInbox(c.Nodes[0], patience, appendMixedMail))
 	c.measureDownloads("local", *program)
 
 	c.run("bucket", "set", "--after", "0s", "--timeout", "10m")
@@ -94,28 +91,28 @@ var readCounters = regexp.MustCompile(`bucket_read(s|_bytes)_total.*`)
 
 func (c *cluster) measureDownload(name string, download func(*lab.Node)) {
 	n := c.Nodes[2]
-	c.must(n.Terminate()) // empties the cache
+	testkit.NoError(c.t, n.Terminate()) // empties the cache
 	c.serve(n)
 	c.awaitHealthy()
 	began := time.Now()
 	download(n)
 	took := time.Since(began)
 	stats, _, err := c.CLI(c.ctx, n, "stats")
-	c.must(err)
+	testkit.NoError(c.t, err)
 	c.t.Logf("measured %s, %s: %.2f s, %q", filepath.Base(c.Bin), name, took.Seconds(), readCounters.FindAllString(stats, -1))
 }
 
 func (c *cluster) downloadWithMbsync(n *lab.Node) {
 	m := c.newMaildir(n)
-	c.must(m.synchronize())
+	testkit.NoError(c.t, m.synchronize())
 	files, err := filepath.Glob(m.dir + "/INBOX/new/*")
-	c.must(err)
-	c.must(expect(len(files) == *syncMessages, "mbsync has %d messages", len(files)))
+	testkit.NoError(c.t, err)
+	testkit.NoError(c.t, expect(len(files) == *syncMessages, "mbsync has %d messages", len(files)))
 }
 
 // fetchSets reads the whole messages of each set of UIDs with one command.
 func (c *cluster) fetchSets(n *lab.Node, sets ...string) {
-	c.must(c.mail.useInbox(n, patience, func(conn *client.IMAP) error {
+	testkit.NoError(c.t, c.mail.useInbox(n, patience, func(conn *client.IMAP) error {
 		conn.Skim = true
 		for _, set := range sets {
 			if _, err := conn.Do("UID FETCH " + set + " BODY.PEEK[]"); err != nil {

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/disk"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -47,18 +48,14 @@ func newSite(t *testing.T, n int, o disk.Options, bug string) *site {
 	} else if bin == "" {
 		bin, err = lab.Build(ctx, t.TempDir())
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s := &site{t: t, h: faults.NewHistory()}
 	dir := t.TempDir()
 	o.Log = slog.New(slog.NewTextHandler(t.Output(), nil))
 	for i := range n {
 		node := filepath.Join(dir, fmt.Sprintf("node%d", i+1))
 		f, err := disk.Mount(ctx, filepath.Join(node, "disk"), filepath.Join(node, "data"), o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		t.Cleanup(func() {
 			if err := f.Unmount(); err != nil {
 				t.Error(err)
@@ -66,9 +63,8 @@ func newSite(t *testing.T, n int, o disk.Options, bug string) *site {
 		})
 		s.disks = append(s.disks, f)
 	}
-	if s.c, err = lab.StartDemo(ctx, bin, dir, n); err != nil {
-		t.Fatal(err)
-	}
+	s.c, err = lab.StartDemo(ctx, bin, dir, n)
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, n := range s.c.Nodes {
@@ -109,9 +105,7 @@ func (s *site) dark(seed uint64) {
 			n += uint64(i)
 		}
 		r, err := f.PowerLoss(n)
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		testkit.NoError(s.t, err)
 		if r.Busy {
 			// kill has seen the node's process end, and the old mount accepts no
 			// further operation, so the power loss is complete all the same.
@@ -192,12 +186,10 @@ func TestSiteLosesPower(t *testing.T) {
 				var wg sync.WaitGroup
 				wg.Go(func() { s.deliver(8, 0, until) })
 				before, _, _ := s.h.Count()
-				if err := s.c.Wait(ctx, func() (bool, error) {
+				testkit.NoError(t, s.c.Wait(ctx, func() (bool, error) {
 					now, _, _ := s.h.Count()
 					return now >= before+100, nil
-				}); err != nil {
-					t.Fatal(err)
-				}
+				}))
 				draw := uint64(0) // everything that was not synced goes
 				if round%2 == 1 {
 					draw = *seed + uint64(10*round)
@@ -205,9 +197,7 @@ func TestSiteLosesPower(t *testing.T) {
 				s.dark(draw)
 				close(until)
 				wg.Wait()
-				if err := s.light(ctx); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, s.light(ctx))
 				if err := s.verify(ctx); err != nil {
 					t.Fatalf("round %d: %v", round, err)
 				}
@@ -233,9 +223,7 @@ func TestNoSyncIsSeen(t *testing.T) {
 	patience := 30 * time.Second
 	t.Run("none", func(t *testing.T) {
 		took, err := recovery(t, "", 2*time.Minute)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		t.Logf("recovered in %s", took)
 		patience = max(10*time.Second, 5*took)
 	})
@@ -290,26 +278,16 @@ func shortLogs(t *testing.T, ctx context.Context, s *site) {
 	t.Helper()
 	for _, n := range s.c.Nodes {
 		b, err := os.ReadFile(n.Config)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		text := strings.Replace(string(b), "[store]\n", "[store]\nlog_entries = 64\n", 1)
 		if text == string(b) {
 			t.Fatal("no [store] in the configuration")
 		}
-		if err := os.WriteFile(n.Config, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := n.Kill(); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.c.Serve(ctx, n); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(n.Config, []byte(text), 0o600))
+		testkit.NoError(t, n.Kill())
+		testkit.NoError(t, s.c.Serve(ctx, n))
 	}
-	if err := s.c.WaitHealthy(ctx, s.c.Nodes[0], len(s.c.Nodes)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.c.WaitHealthy(ctx, s.c.Nodes[0], len(s.c.Nodes)))
 }
 
 // logsCut waits until every node has dropped the deliveries from its log, so that only
@@ -317,9 +295,7 @@ func shortLogs(t *testing.T, ctx context.Context, s *site) {
 func logsCut(t *testing.T, ctx context.Context, s *site) {
 	t.Helper()
 	group, err := s.c.AccountGroup(ctx, s.c.Nodes[0], s.c.Account.Address)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if err := s.c.Wait(ctx, func() (bool, error) {
 		for _, n := range s.c.Nodes {
 			out, _, err := s.c.CLI(ctx, n, "stats")

@@ -5,6 +5,8 @@ package provider
 import (
 	"io"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // A group address serves its other members after a rename, non-payment and an erasure, and a restore
@@ -43,7 +45,5 @@ func TestGroupAddress(t *testing.T) {
 		}
 		return r.verifyAllMail()
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 }

@@ -8,6 +8,8 @@ import (
 	"io"
 	"os"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // A backup holds imported mail and a paused import. The restore brings back the mail and ends that
@@ -48,9 +50,7 @@ func playOnFirstAccount(t *testing.T, steps ...func(*run, *account) error) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 }
 
 // pauseImport starts an import of two messages into an account that has room for one.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/customer"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // A preserved user expunges, purges and closes the account, and the export still has all mail. After
@@ -29,9 +30,7 @@ func TestLawfulRequest(t *testing.T) {
 		r.beginStep(2, "end")
 		return r.verifyEnd()
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 }
 
 // resistOrder preserves an account whose user then destroys all that the user can.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -26,9 +27,7 @@ var (
 // playSeed plays a seed in a new directory, and returns that too.
 func playSeed(t *testing.T, bin string, seed uint64) (string, error) {
 	dir, err := os.MkdirTemp("", "altmail-provider-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o := Options{Bin: bin, Dir: dir, Seed: seed, Steps: *steps, Progress: io.Discard}
 	if testing.Short() {
 		o.Steps /= 3
@@ -47,9 +46,7 @@ func buildProgram(t *testing.T) string {
 		return *program
 	}
 	bin, err := lab.Build(t.Context(), t.TempDir(), "faults")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return bin
 }
 
@@ -90,15 +87,11 @@ func TestSabotage(t *testing.T) {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug, "faults")
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			for i := range uint64(mostSeeds) {
 				dir, found := playSeed(t, bin, *seed+i)
 				err = os.RemoveAll(dir)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				failure, ok := errors.AsType[*Failure](found)
 				if ok && regexp.MustCompile(symptom).MatchString(failure.Err.Error()) {
 					t.Logf("found after %d seeds, by seed %d: %.300v", i+1, failure.Seed, failure.Err)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // newReader returns a connection that only reads in, through a small buffer.
@@ -85,9 +87,7 @@ func TestSets(t *testing.T) {
 func serve(t *testing.T, greeting string, script ...string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		c, err := l.Accept()
@@ -133,9 +133,7 @@ func TestIMAP(t *testing.T) {
 		"NOOP", "* BYE out\r\n",
 	)
 	c, err := DialIMAP(addr, "a", "b", 5*time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	if !c.Can("QRESYNC") || c.Can("X") {
 		t.Error("capabilities")
@@ -187,9 +185,7 @@ func TestHangUpDuringIdleIsTemporary(t *testing.T) {
 		"IDLE", "+ idling\r\n",
 	)
 	c, err := DialIMAP(addr, "a", "b", time.Minute)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	if err := c.Idle(time.Minute); !IsTemporary(err) {
 		t.Errorf("IDLE returns %v, which is not a temporary error", err)

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDelay checks when bytes arrive, in virtual time.
@@ -63,9 +65,7 @@ func TestDelay(t *testing.T) {
 // TestPreciseTimer checks that the timer wakes every time, and never early.
 func TestPreciseTimer(t *testing.T) {
 	timer, err := newPreciseTimer()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer timer.Close()
 	for d := -time.Microsecond; d < 300*time.Microsecond; d += 10 * time.Microsecond {
 		at := time.Now().Add(d)
@@ -78,9 +78,7 @@ func TestPreciseTimer(t *testing.T) {
 // startEcho returns the address of a server that returns one stream after its end.
 func startEcho(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		c, err := l.Accept()
@@ -97,13 +95,9 @@ func startEcho(t *testing.T) string {
 
 func dialRelay(t *testing.T, rtt func(net.Conn) (time.Duration, error)) (*Relay, *net.TCPConn) {
 	r, err := Listen("127.0.0.1:0", startEcho(t), rtt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c, err := net.Dial("tcp", r.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	return r, c.(*net.TCPConn)
 }
@@ -116,9 +110,7 @@ func TestRelay(t *testing.T) {
 	if _, err := c.Write(want); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.CloseWrite(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.CloseWrite())
 	if got, err := io.ReadAll(c); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("%d of %d bytes, or other bytes: %v", len(got), len(want), err)
 	}

@@ -21,6 +21,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"go.etcd.io/bbolt"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var dbLosses = flag.Uint64("db.losses", 5, "power losses for each database and set of rules")
@@ -226,7 +228,7 @@ func lose(t *testing.T, f *FS, kind, dir string, commits int, seed uint64) (repo
 		reported = n
 	}
 	f.Cut()
-	must(t, w.cmd.Process.Kill())
+	testkit.NoError(t, w.cmd.Process.Kill())
 	// What it had printed before that counts: it was answered.
 	for {
 		n, err := w.next()
@@ -274,7 +276,7 @@ func TestDatabases(t *testing.T) {
 				seed := uint64(time.Now().UnixNano())
 				t.Logf("seed %d", seed)
 				dir := filepath.Join(f.Mountpoint(), "db")
-				must(t, os.Mkdir(dir, 0o700))
+				testkit.NoError(t, os.Mkdir(dir, 0o700))
 				syncDir(t, f.Mountpoint())
 				for i := range *dbLosses {
 					draw := seed + i
@@ -282,7 +284,7 @@ func TestDatabases(t *testing.T) {
 						draw = 0
 					}
 					reported, err := lose(t, f, kind, dir, 10+int(draw%150), draw)
-					must(t, err)
+					testkit.NoError(t, err)
 					got, err := look(kind, dir)
 					if err != nil {
 						t.Fatalf("loss %d, seed %d: %v", i, draw, err)
@@ -304,10 +306,10 @@ func TestNoSyncDatabases(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			f := mounted(t, Options{Log: slog.New(slog.DiscardHandler)})
 			dir := filepath.Join(f.Mountpoint(), "db")
-			must(t, os.Mkdir(dir, 0o700))
+			testkit.NoError(t, os.Mkdir(dir, 0o700))
 			f.Sync()
 			reported, err := lose(t, f, kind, dir, unsyncedCommits+1, 0) // the worker reports 0 first
-			must(t, err)
+			testkit.NoError(t, err)
 			if got, err := look(kind, dir); err == nil && got >= reported {
 				t.Errorf("reported %d, found %d: nothing was lost", reported, got)
 			} else {

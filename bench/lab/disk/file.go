@@ -52,7 +52,7 @@ func (v *volume) release(id uint64) {
 	if o.opens == 0 {
 		o.mu.Lock()
 		if o.rw >= 0 {
-			v.must(unix.Close(o.rw))
+			v.recordFailure(unix.Close(o.rw))
 			o.rw = -1
 		}
 		o.mu.Unlock()

@@ -87,9 +87,9 @@ func (f *FS) Backing() string { return f.v.backing }
 func (f *FS) Set(list ...Fault) error { return f.faults.set(list) }
 
 // Clear ends all faults, not the limit of SetCapacity.
-func (f *FS) Clear() { f.must(f.faults.set(nil)) }
+func (f *FS) Clear() { f.recordFailure(f.faults.set(nil)) }
 
-func (f *FS) must(err error) { f.v.must(err) }
+func (f *FS) recordFailure(err error) { f.v.recordFailure(err) }
 
 // SetCapacity changes how many bytes fit; zero is no limit.
 func (f *FS) SetCapacity(bytes int64) { f.v.capacity.Store(bytes) }

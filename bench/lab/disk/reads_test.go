@@ -11,6 +11,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestFailingReads reads finished files while reads fail now and then: each read
@@ -26,9 +28,9 @@ func TestFailingReads(t *testing.T) {
 	}
 	for round := range uint64(40) {
 		path := filepath.Join(f.Mountpoint(), "table")
-		must(t, os.WriteFile(path, data, 0o600))
-		must(t, dropPages(path))
-		must(t, f.Set(Fault{Path: "table", Ops: Read, Err: syscall.EIO, P: []float64{0.01, 0.2, 1}[round%3]}))
+		testkit.NoError(t, os.WriteFile(path, data, 0o600))
+		testkit.NoError(t, dropPages(path))
+		testkit.NoError(t, f.Set(Fault{Path: "table", Ops: Read, Err: syscall.EIO, P: []float64{0.01, 0.2, 1}[round%3]}))
 		var wg sync.WaitGroup
 		read := func(seed uint64, calm bool) {
 			r := rand.New(rand.NewPCG(round, seed))
@@ -54,7 +56,7 @@ func TestFailingReads(t *testing.T) {
 		wg.Wait()
 		f.Clear()
 		read(9, true)
-		must(t, os.Remove(path))
+		testkit.NoError(t, os.Remove(path))
 		if t.Failed() {
 			return
 		}

@@ -237,17 +237,17 @@ func (v *volume) freeIfUnused(o *object) {
 		o.u = undo{}
 	}
 	if o.rw >= 0 {
-		v.must(unix.Close(o.rw))
+		v.recordFailure(unix.Close(o.rw))
 		o.rw = -1
 	}
 	delete(v.objects, o.id)
 	delete(v.inodes, o.ino)
-	v.must(unix.Close(o.fd))
+	v.recordFailure(unix.Close(o.fd))
 }
 
-// must reports an error from a call that should never fail, because it uses only the
+// recordFailure reports an error from a call that should never fail, because it uses only the
 // volume's own resources.
-func (v *volume) must(err error) {
+func (v *volume) recordFailure(err error) {
 	if err != nil {
 		v.o.Log.Error("disk", "err", err)
 		v.stat.broken.Store(true)
@@ -337,7 +337,7 @@ func (v *volume) unpin(o *object) {
 		if o.isDir() {
 			flags = unix.AT_REMOVEDIR
 		}
-		v.must(unix.Unlinkat(v.limboFD, o.limbo, flags))
+		v.recordFailure(unix.Unlinkat(v.limboFD, o.limbo, flags))
 		o.limbo = ""
 		if o.isDir() {
 			// The directory is permanently gone, so its operations can no longer be undone.
@@ -376,7 +376,7 @@ func (v *volume) moveToLimbo(d *object, name string, o *object) error {
 func (v *volume) checkGone(o *object) {
 	var st unix.Stat_t
 	if err := unix.Fstat(o.fd, &st); err != nil {
-		v.must(err)
+		v.recordFailure(err)
 		return
 	}
 	n := st.Nlink

@@ -15,26 +15,20 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"altmail.se/altmail/bench/lab/s3"
+	"altmail.se/altmail/cluster/testkit"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // startWithObject starts a cluster, stores one object, and returns a function that
 // checks the object through a node.
 func startWithObject(t *testing.T, o Options) (*Cluster, func(context.Context, *Node) error) {
 	o.Dir = t.TempDir()
 	c, err := Start(t.Context(), o)
-	must(t, err)
-	t.Cleanup(func() { must(t, c.Stop()) })
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, c.Stop()) })
 	want := make([]byte, 100_000)
 	rand.Read(want)
 	_, err = c.Client.PutObject(t.Context(), s3.Bucket, "object", bytes.NewReader(want), int64(len(want)), minio.PutObjectOptions{})
-	must(t, err)
+	testkit.NoError(t, err)
 	return c, func(ctx context.Context, n *Node) error {
 		r, err := n.Client.GetObject(ctx, s3.Bucket, "object", minio.GetObjectOptions{})
 		if err != nil {
@@ -51,16 +45,16 @@ func startWithObject(t *testing.T, o Options) (*Cluster, func(context.Context, *
 
 func TestThreeNodesSurviveTheLossOfOne(t *testing.T) {
 	c, read := startWithObject(t, Options{})
-	must(t, c.Nodes[0].Kill())
+	testkit.NoError(t, c.Nodes[0].Kill())
 	if read(t.Context(), c.Nodes[0]) == nil {
 		t.Error("a killed node answers")
 	}
-	must(t, read(t.Context(), c.Nodes[1]))
-	must(t, c.Nodes[0].Restart(t.Context()))
-	must(t, read(t.Context(), c.Nodes[0]))
-	must(t, c.Stop())
-	must(t, c.Restart(t.Context()))
-	must(t, read(t.Context(), c.Nodes[2]))
+	testkit.NoError(t, read(t.Context(), c.Nodes[1]))
+	testkit.NoError(t, c.Nodes[0].Restart(t.Context()))
+	testkit.NoError(t, read(t.Context(), c.Nodes[0]))
+	testkit.NoError(t, c.Stop())
+	testkit.NoError(t, c.Restart(t.Context()))
+	testkit.NoError(t, read(t.Context(), c.Nodes[2]))
 }
 
 func TestOneNodeWithOwnDataDirPauses(t *testing.T) {
@@ -69,12 +63,12 @@ func TestOneNodeWithOwnDataDirPauses(t *testing.T) {
 	if blocks, err := filepath.Glob(filepath.Join(data, "??", "??", "*")); err != nil || len(blocks) == 0 {
 		t.Errorf("the data directory has no block: %v", err)
 	}
-	must(t, c.Nodes[0].Pause())
+	testkit.NoError(t, c.Nodes[0].Pause())
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if err := read(ctx, c.Nodes[0]); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("reading from a paused node: %v, want no answer", err)
 	}
-	must(t, c.Nodes[0].Resume())
-	must(t, read(t.Context(), c.Nodes[0]))
+	testkit.NoError(t, c.Nodes[0].Resume())
+	testkit.NoError(t, read(t.Context(), c.Nodes[0]))
 }

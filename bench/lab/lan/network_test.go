@@ -17,6 +17,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // need opens a network; only a machine that can't have one skips.
@@ -26,9 +28,7 @@ func need(t *testing.T) *Network {
 	if errors.Is(err, os.ErrPermission) || errors.Is(err, os.ErrNotExist) {
 		t.Skipf("no root or no TUN: %v", err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := n.Close(); err != nil {
 			t.Error(err)
@@ -40,9 +40,7 @@ func need(t *testing.T) *Network {
 func host(t *testing.T, n *Network, name string) *Host {
 	t.Helper()
 	h, err := n.AddHost(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return h
 }
 
@@ -50,13 +48,11 @@ func host(t *testing.T, n *Network, name string) *Host {
 func listen(t *testing.T, h *Host) net.Listener {
 	t.Helper()
 	var l net.Listener
-	if err := h.runInNamespace(func() error {
+	testkit.NoError(t, h.runInNamespace(func() error {
 		var err error
 		l, err = net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(netip.AddrPortFrom(h.Addr, 0)))
 		return err
-	}); err != nil {
-		t.Fatal(err)
-	}
+	}))
 	t.Cleanup(func() { l.Close() })
 	return l
 }
@@ -97,9 +93,7 @@ func TestWires(t *testing.T) {
 	l := listen(t, a)
 	go echo(l)
 	c, err := net.DialTimeout("tcp", l.Addr().String(), 5*time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	if _, err := ping(c, 5*time.Second); err != nil {
 		t.Fatal(err)
@@ -117,9 +111,7 @@ func TestWires(t *testing.T) {
 		n.Set(cut[0], cut[1], Rule{})
 		// TCP retransmits the lost data.
 		var b [4]byte
-		if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, c.SetDeadline(time.Now().Add(time.Minute)))
 		if _, err := io.ReadFull(c, b[:]); err != nil {
 			t.Errorf("healed: %v", err)
 		}
@@ -134,9 +126,7 @@ func TestWires(t *testing.T) {
 		}
 	}()
 	got := make([]byte, len(sent))
-	if err := c.SetDeadline(time.Now().Add(2 * time.Minute)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.SetDeadline(time.Now().Add(2*time.Minute)))
 	if _, err := io.ReadFull(c, got); err != nil || !bytes.Equal(got, sent) {
 		t.Errorf("through loss, doubles and disorder: %v", err)
 	}
@@ -177,12 +167,8 @@ func TestStart(t *testing.T) {
 		cmd := exec.Command("cat", "/proc/net/fib_trie")
 		var out bytes.Buffer
 		cmd.Stdout = &out
-		if err := h.Start(cmd); err != nil {
-			t.Fatal(err)
-		}
-		if err := cmd.Wait(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, h.Start(cmd))
+		testkit.NoError(t, cmd.Wait())
 		for _, other := range []*Host{a, b, n.Here()} {
 			if has := strings.Contains(out.String(), other.Addr.String()+"\n"); has != (other == h) {
 				t.Errorf("in %s the address of %s is there: %v", h.Name, other.Name, has)
@@ -198,21 +184,17 @@ func BenchmarkThroughput(b *testing.B) {
 	}
 	defer n.Close()
 	h, err := n.AddHost("a")
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	for _, r := range []Rule{{}, {Delay: time.Millisecond}} {
 		b.Run(r.String(), func(b *testing.B) {
 			n.Set(n.Here(), h, r)
 			n.Set(h, n.Here(), r)
 			var l net.Listener
-			if err := h.runInNamespace(func() error {
+			testkit.NoError(b, h.runInNamespace(func() error {
 				var err error
 				l, err = net.Listen("tcp4", netip.AddrPortFrom(h.Addr, 0).String())
 				return err
-			}); err != nil {
-				b.Fatal(err)
-			}
+			}))
 			defer l.Close()
 			done := make(chan error)
 			go func() {
@@ -223,9 +205,7 @@ func BenchmarkThroughput(b *testing.B) {
 				done <- err
 			}()
 			c, err := net.Dial("tcp", l.Addr().String())
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 			buf := make([]byte, 1<<20)
 			b.SetBytes(1 << 20)
 			b.ReportAllocs()
@@ -234,12 +214,8 @@ func BenchmarkThroughput(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			if err := c.Close(); err != nil {
-				b.Fatal(err)
-			}
-			if err := <-done; err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, c.Close())
+			testkit.NoError(b, <-done)
 		})
 	}
 }
@@ -253,9 +229,7 @@ func TestOpenBesideUnfinishedNetwork(t *testing.T) {
 		}
 		return unix.IoctlIfreq(fd, unix.SIOCSIFADDR, ifr) // removes the address
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if second := need(t); second.prefix == first.prefix {
 		t.Errorf("both networks have %s", first.prefix)
 	}
@@ -279,14 +253,10 @@ func connectHosts(t *testing.T, from, to *Host) (ends [2]net.Conn) {
 	l := listen(t, to)
 	var err error
 	ends[0], err = from.Dial(l.Addr().String(), time.Minute)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { ends[0].Close() })
 	ends[1], err = l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { ends[1].Close() })
 	return ends
 }
@@ -311,9 +281,7 @@ func TestCapacityIsShared(t *testing.T) {
 				return err
 			})
 		}
-		if err := transfers.Wait(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, transfers.Wait())
 		if took := time.Since(begin); took < 200*time.Millisecond {
 			t.Errorf("two %s transfers of 100 ms each took %s", direction, took)
 		}
@@ -327,14 +295,10 @@ func TestUseCubic(t *testing.T) {
 	if errors.Is(err, exec.ErrNotFound) {
 		t.Skip(err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, end := range connectHosts(t, n.Here(), h) {
 		f, err := end.(*net.TCPConn).File()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer f.Close()
 		name, err := unix.GetsockoptString(int(f.Fd()), unix.IPPROTO_TCP, unix.TCP_CONGESTION)
 		if name != "cubic" {

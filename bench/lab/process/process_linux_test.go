@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Nodes are measured with the timer slack that the systemd unit gives them.
@@ -21,9 +23,7 @@ func TestTimerSlack(t *testing.T) {
 	}
 	dir := t.TempDir()
 	p, err := StartWith(t.Context(), filepath.Join(dir, "pid"), filepath.Join(dir, "log"), exec.Command("cat", file), UnitSlack)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	<-p.Done
 	if got := LastLines(p.Log, 1); got != fmt.Sprint(unitSlack.Nanoseconds()) {
 		t.Errorf("the child's timer slack is %s ns", got)

@@ -4,6 +4,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestReap: what a killed comparison left behind ends before the next start.
@@ -11,13 +13,9 @@ func TestReap(t *testing.T) {
 	dir := t.TempDir()
 	pid := filepath.Join(dir, "pid")
 	first, err := Start(t.Context(), pid, filepath.Join(dir, "log"), exec.Command("sleep", "600"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	second, err := Start(t.Context(), pid, filepath.Join(dir, "log"), exec.Command("sleep", "600"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if first.Ended() == nil {
 		t.Error("the first one still runs")
 	}

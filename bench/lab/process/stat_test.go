@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestParseStat(t *testing.T) {
@@ -23,16 +25,10 @@ func TestParseStat(t *testing.T) {
 func TestTree(t *testing.T) {
 	sh := exec.Command("/bin/sh", "-c", "echo; cat; exit")
 	in, err := sh.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	out, err := sh.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := sh.Start(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, sh.Start())
 	defer func() {
 		in.Close()
 		if err := sh.Wait(); err != nil {

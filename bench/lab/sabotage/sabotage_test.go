@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const root = "../../.."
@@ -19,16 +21,12 @@ var simulate = flag.String("simulate", "", "the seeded bug that TestSimulationDe
 // eachBug calls f with the patched files of every seeded bug.
 func eachBug(t *testing.T, f func(t *testing.T, name string, files map[string]string)) {
 	entries, err := patches.ReadDir(".")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, e := range entries {
 		name := strings.TrimSuffix(e.Name(), ".patch")
 		t.Run(name, func(t *testing.T) {
 			files, err := patchedFiles(os.DirFS(root), name)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			f(t, name, files)
 		})
 	}
@@ -37,9 +35,7 @@ func eachBug(t *testing.T, f func(t *testing.T, name string, files map[string]st
 // goWithBug runs a verb of the go command on the module with a seeded bug.
 func goWithBug(t *testing.T, name, verb string, args ...string) ([]byte, error) {
 	overlay, err := Overlay(t.Context(), t.TempDir(), name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{verb, "-overlay", overlay}, args...)...)
 	cmd.Dir = root
 	return cmd.CombinedOutput()

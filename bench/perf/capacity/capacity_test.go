@@ -7,14 +7,9 @@ import (
 	"regexp"
 	"testing"
 	"time"
-)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"altmail.se/altmail/cluster/testkit"
+)
 
 func TestWriteWatcher(t *testing.T) {
 	dir := t.TempDir()
@@ -31,14 +26,14 @@ func TestWriteWatcher(t *testing.T) {
 		{"new file", func() error { return write(segment, 1000) }, 1000, true},
 		{"nothing", func() error { return nil }, 1000, false},
 		{"copy begins", func() error { return write(temp, 100) }, 1100, true},
-		{"copy grows and replaces the file", func() error { must(t, write(temp, 900)); return os.Rename(temp, segment) }, 1900, true},
-		{"grows and is removed", func() error { must(t, write(segment, 950)); return os.Remove(segment) }, 1950, true},
+		{"copy grows and replaces the file", func() error { testkit.NoError(t, write(temp, 900)); return os.Rename(temp, segment) }, 1900, true},
+		{"grows and is removed", func() error { testkit.NoError(t, write(segment, 950)); return os.Remove(segment) }, 1950, true},
 		{"same name again", func() error { return write(segment, 50) }, 2000, true},
 		{"modified in place", func() error { return os.Chtimes(segment, time.Time{}, time.Unix(1, 0)) }, 2000, true},
 	} {
-		must(t, step.do())
+		testkit.NoError(t, step.do())
 		changed, err := w.scanFiles()
-		must(t, err)
+		testkit.NoError(t, err)
 		if w.written != step.written || changed != step.changed {
 			t.Fatalf("%s: %d bytes, changed %v", step.name, w.written, changed)
 		}
@@ -67,16 +62,16 @@ func TestResultFiles(t *testing.T) {
 		{Messages: 10000, Figures: Figures{erasureBytes: 50, rateStopped: 600}},
 	}}
 	var b bytes.Buffer
-	must(t, r.Text(&b))
+	testkit.NoError(t, r.Text(&b))
 	for _, want := range []string{`erase 100 messages +0.200 +50.0`, `memory +100 +–`, `stopped +– +600`} {
 		if !regexp.MustCompile(want).Match(b.Bytes()) {
 			t.Errorf("no line matches %q:\n%s", want, &b)
 		}
 	}
 	dir := t.TempDir()
-	must(t, r.WriteFiles(dir))
+	testkit.NoError(t, r.WriteFiles(dir))
 	svg, err := os.ReadFile(filepath.Join(dir, "growth.svg"))
-	must(t, err)
+	testkit.NoError(t, err)
 	if !bytes.Contains(svg, []byte("resident memory")) || bytes.Contains(svg, []byte("new node")) {
 		t.Error("the plot must have exactly the measured figures")
 	}

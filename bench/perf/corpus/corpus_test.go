@@ -18,7 +18,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestGolden: the same mix, seed and index give the same bytes on every machine and
@@ -35,7 +35,7 @@ func TestGolden(t *testing.T) {
 		}
 	}
 	const path = "testdata/golden.txt"
-	want := goldentest.Read(t, path, b.String())
+	want := testkit.ReadGolden(t, path, b.String())
 	if b.String() != want {
 		t.Errorf("the corpus has changed; figures measured with it can't be compared with older ones.\ngot:\n%s\nwant:\n%s", b.String(), want)
 	}
@@ -242,18 +242,12 @@ func TestThreads(t *testing.T) {
 	answers, quotes, deep := 0, 0, 0
 	for i := range 4 * block {
 		m, err := mail.ReadMessage(bytes.NewReader(c.Message(i)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		h := m.Header
 		body, err := io.ReadAll(m.Body)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		subject, err := new(mime.WordDecoder).DecodeHeader(h.Get("Subject"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		p := post{strings.TrimPrefix(subject, "Re: "), h.Get("List-Id"), string(body)}
 		if p.list == "" {
 			t.Errorf("%d has no List-Id", i)
@@ -294,9 +288,7 @@ func TestThreads(t *testing.T) {
 // than in life.
 func TestUnlike(t *testing.T) {
 	enc, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithAllLitEntropyCompression(true))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer enc.Close()
 	for _, c := range []struct {
 		mix      Mix

@@ -5,24 +5,20 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func write(t *testing.T, path, text string) {
 	t.Helper()
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
+	testkit.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 }
 
 func open(t *testing.T, path string) Imported {
 	t.Helper()
 	s, err := Open(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
@@ -81,9 +77,7 @@ func TestMaildir(t *testing.T) {
 			t.Errorf("message %d: %q, want %q", i, got, w)
 		}
 	}
-	if err := os.Remove(filepath.Join(dir, "new", "100.a")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Remove(filepath.Join(dir, "new", "100.a")))
 	if got := s.Message(0); got != nil {
 		t.Errorf("a message that has gone: %q", got)
 	}

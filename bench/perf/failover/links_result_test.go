@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestLinkTargets(t *testing.T) {
@@ -20,9 +21,7 @@ func TestLinkTargets(t *testing.T) {
 		"sickness": func(r *LinkRow) { r.Sick = true },
 	} {
 		r := Links{Judged: "new", Rows: []*LinkRow{{Program: "new", Share: 0.7, Slowdown: 4}, {Program: "old"}}}
-		if err := r.CheckTargets(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, r.CheckTargets())
 		spoil(r.Rows[0])
 		if r.CheckTargets() == nil {
 			t.Errorf("the %s misses no target", name)

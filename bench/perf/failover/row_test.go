@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 var (
@@ -61,9 +62,7 @@ func TestProbeFigures(t *testing.T) {
 				makeSeries(smallMail, healthyNode, 0, 0, nil),
 				makeSeries(c.kind, healthyNode, c.from, c.to, c.err),
 			}, sickness)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			got := []string{row.Accept.String(), row.Usual.String(), strings.Join(row.listMisses(), " ")}
 			if want := []string{c.accept, c.usual, c.missed}; !slices.Equal(got, want) {
 				t.Errorf("got %q, want %q", got, want)
@@ -125,9 +124,7 @@ func TestObserver(t *testing.T) {
 	parse := func(leader, term, warning string) *status {
 		text := `{"nodes":[{"id":"a","name":"node1"}],"groups":[{"leader":"` + leader + `","term":"` + term + `"}],"warnings":["` + warning + `"]}`
 		var s status
-		if err := json.Unmarshal([]byte(text), &s); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, json.Unmarshal([]byte(text), &s))
 		return &s
 	}
 	o := newObserver(parse("a", "2", "node1 takes 1.5s"))

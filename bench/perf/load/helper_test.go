@@ -15,6 +15,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fakes is a mail server in memory: go-smtp hands what it takes to go-imap's
@@ -127,9 +128,7 @@ func (f *fakes) listen(t *testing.T, lmtp bool, cfg *tls.Config, implicit bool) 
 	s := smtp.NewServer(f)
 	s.LMTP, s.Domain, s.TLSConfig = lmtp, "localhost", cfg
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	addr := l.Addr().String()
 	if implicit {
 		l = tls.NewListener(l, cfg)
@@ -148,9 +147,7 @@ func listenIMAP(t *testing.T, mem *imapmemserver.Server, cfg *tls.Config, implic
 		InsecureAuth: cfg == nil, TLSConfig: cfg,
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	addr := l.Addr().String()
 	if implicit {
 		l = tls.NewListener(l, cfg)

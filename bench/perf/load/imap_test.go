@@ -18,7 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestMailbox fills, reads, flags and idles against servers that are not ours.
@@ -41,9 +41,7 @@ func TestMailbox(t *testing.T) {
 		raw += int64(len(text.Message(i)))
 	}
 	rs, err := Read(ctx, target, ReadOptions{Repeat: 3, Random: 20, Connections: 2, Word: "a"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if len(rs) != len(ReadWorks) {
 		t.Fatalf("%d results", len(rs))
 	}
@@ -120,7 +118,7 @@ func TestAppend(t *testing.T) {
 func TestLogin(t *testing.T) {
 	list := accounts(2)
 	_, mem := newFakes(list...)
-	cert := certtest.NewServerConfig("localhost")
+	cert := testkit.NewTLSConfig("localhost")
 	for _, mode := range []TLSMode{TLSNone, TLSStartTLS, TLSImplicit} {
 		cfg := cert
 		if mode == TLSNone {
@@ -152,12 +150,10 @@ func TestIdleMemory(t *testing.T) {
 	_, mem := newFakes(list...)
 	target := &Target{
 		Accounts: list, PIDs: func() []int { return []int{os.Getpid()} }, InsecureTLS: true,
-		IMAP: IMAP{Addrs: []string{listenIMAP(t, mem, certtest.NewServerConfig("localhost"), true)}, TLS: TLSImplicit},
+		IMAP: IMAP{Addrs: []string{listenIMAP(t, mem, testkit.NewTLSConfig("localhost"), true)}, TLS: TLSImplicit},
 	}
 	r, err := IdleMemory(t.Context(), target, IdleMemoryOptions{Connections: 40, Settle: time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// Both ends are in this process, whose heap may shrink meanwhile.
 	if m := r.Memory; m == nil || m.PSSBefore <= 0 || m.RSSAfter < m.PSSAfter || m.Connections != 40 || m.Processes < 1 ||
 		m.PSS != float64(m.PSSAfter-m.PSSBefore)/40 || m.RSS != float64(m.RSSAfter-m.RSSBefore)/40 {
@@ -171,7 +167,7 @@ func TestIdleCrowd(t *testing.T) {
 	list := accounts(2)
 	f, mem := newFakes(list...)
 	f.delivers = true
-	cert := certtest.NewServerConfig("localhost")
+	cert := testkit.NewTLSConfig("localhost")
 	target := &Target{
 		Accounts: list, PIDs: func() []int { return []int{os.Getpid()} }, InsecureTLS: true,
 		IMAP:     IMAP{Addrs: []string{listenIMAP(t, mem, cert, true), listenIMAP(t, mem, cert, true)}, TLS: TLSImplicit},
@@ -180,9 +176,7 @@ func TestIdleCrowd(t *testing.T) {
 	o := IdleCrowdOptions{Source: text, Rounds: 3}
 	o.Connections, o.Settle = 12, time.Millisecond
 	r, err := IdleCrowd(t.Context(), target, o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if r.Ops != 36 || r.Latency.Count != 36 || r.Failed() != 0 || r.Latency.Max <= 0 {
 		t.Errorf("%+v", r)
 	}
@@ -215,9 +209,7 @@ func TestCheckFiles(t *testing.T) {
 		t.Error(err)
 	}
 	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	if limit.Cur < 1<<30 {
 		if err := checkFiles(int(limit.Cur)); !errors.Is(err, ErrTarget) {
 			t.Errorf("more than may be open: %v", err)
@@ -232,9 +224,7 @@ type talker map[string]string
 func (a talker) listen(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -287,9 +277,7 @@ func TestSkipping(t *testing.T) {
 	rs, err := Read(t.Context(), target, ReadOptions{
 		Repeat: 2, Works: []string{"flags", "body-all", "envelope", "bodystructure", "search-subject", "search-from", "search-text", "search-body"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for i, want := range []struct{ ops, bytes int64 }{
 		{3, 0}, {3, 20 + int64(len(big)) + 3}, {1, 0}, {1, 0}, {100_000, 0}, {0, 0}, {2, 0}, {0, 0},
 	} {

@@ -12,14 +12,13 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestRelay submits straight to the sink.
 func TestRelay(t *testing.T) {
 	sink, err := NewSink()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer sink.Close()
 	target := &Target{Delivery: Delivery{Addrs: []string{sink.Addr}}, Accounts: []Account{{Address: "a@example.org"}}}
 	for range 2 {
@@ -41,9 +40,7 @@ func TestSinkVerifiesSignatures(t *testing.T) {
 	const plain = "From: a@example.org\r\n\r\nbody\r\n"
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	var b strings.Builder
-	if err := dkim.Sign(&b, strings.NewReader(plain), &dkim.SignOptions{Domain: "example.org", Selector: "s", Signer: key}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, dkim.Sign(&b, strings.NewReader(plain), &dkim.SignOptions{Domain: "example.org", Selector: "s", Signer: key}))
 	signed := b.String()
 	for name, messages := range map[string][]string{"valid": {signed, signed}, "changed": {signed + "more\r\n"}, "one unsigned": {signed, plain}} {
 		var s Sink
@@ -62,9 +59,7 @@ func TestAuthored(t *testing.T) {
 	for i := range 50 {
 		raw := authored{src, "a@example.org", 1, 2}.Message(i)
 		m, err := mail.ReadMessage(bytes.NewReader(raw))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		_, body, _ := bytes.Cut(src.Message(1+2*i), []byte("\r\n\r\n"))
 		if from := m.Header["From"]; len(from) != 1 || from[0] != "a@example.org" || !bytes.HasSuffix(raw, body) {
 			t.Fatalf("message %d:\n%s", i, raw)

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/client"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pretender is a worker whose operations take as long as it likes.
@@ -66,9 +66,7 @@ func TestOmission(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 1, Duration: 10 * time.Second, Rate: 100}, pretend(1, stall))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		// 400 of 1000 were due in the stall, the first waited 4 s.
 		if r.Latency.Count != 1000 || r.Ops != 1000 || r.Failed() > 0 {
 			t.Errorf("%d operations, %d latencies, errors %v", r.Ops, r.Latency.Count, r.Errors)
@@ -79,9 +77,7 @@ func TestOmission(t *testing.T) {
 	})
 	synctest.Test(t, func(t *testing.T) {
 		r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 1, Duration: 10 * time.Second}, pretend(1, stall))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		// The closed loop knows of one slow answer only; that is what rate mode
 		// is for.
 		if r.Latency.P999 > 2 || r.Latency.Max < 3900 {
@@ -101,9 +97,7 @@ func TestNeverAnswered(t *testing.T) {
 			return time.Millisecond, nil
 		}
 		r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 2, Duration: 10 * time.Second, Rate: 10}, pretend(2, dead))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if r.Ops != 50 || r.Failed() != 50 || r.Errors["not begun in time"] != 48 || r.Errors["timeout"] != 2 {
 			t.Errorf("%d answered, errors %v", r.Ops, r.Errors)
 		}
@@ -122,9 +116,7 @@ func TestWarmupAndWindow(t *testing.T) {
 			return 100 * time.Millisecond, nil
 		}
 		r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 4, Warmup: 3 * time.Second, Duration: 5 * time.Second}, pretend(4, slowStart))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if r.Failed() > 0 || r.Latency.Max > 101 || math.Abs(r.Rate-40) > 1 || math.Abs(float64(r.Bytes)-20_000) > 400 || r.Seconds != 5 {
 			t.Errorf("%+v", r)
 		}
@@ -136,9 +128,7 @@ func TestCount(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 7, Count: 100, Warmup: warm},
 				pretend(7, func(time.Duration) (time.Duration, error) { return 10 * time.Millisecond, nil }))
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if r.Ops != 100 || r.Latency.Count != 100 || r.Bytes != 10_000 || r.Seconds < 0.13 || r.Seconds > 0.17 {
 				t.Errorf("warm-up %s: %+v", warm, r)
 			}
@@ -176,9 +166,7 @@ func TestReconnect(t *testing.T) {
 			return nil
 		}
 		r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 1, Duration: 11 * time.Second}, []worker{w})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if w.opened < 40 || w.opened > 60 || r.Failed() != int64(w.opened) {
 			t.Errorf("%d attempts in ten seconds, errors %v", w.opened, r.Errors)
 		}
@@ -238,13 +226,9 @@ func TestResultJSON(t *testing.T) {
 	}
 	r.Latency.Histogram = ""
 	var b bytes.Buffer
-	if err := WriteJSON(&b, r); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, WriteJSON(&b, r))
 	var m map[string]any
-	if err := json.Unmarshal(b.Bytes(), &m); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, json.Unmarshal(b.Bytes(), &m))
 	// Reports and scripts read these names.
 	want := "answer bytes connections cpu disk errors first_ms kills latency mbps memory ops rate runs_ms seconds start target warm_ms work"
 	if got := strings.Join(keys(m), " "); got != want {
@@ -254,9 +238,7 @@ func TestResultJSON(t *testing.T) {
 		t.Errorf("latency: %q", got)
 	}
 	b.Reset()
-	if err := WriteTable(&b, r); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, WriteTable(&b, r))
 	if !strings.Contains(b.String(), "deliver") || !strings.Contains(b.String(), "1 × x") {
 		t.Errorf("%s", b.String())
 	}
@@ -321,30 +303,18 @@ func TestCPU(t *testing.T) {
 func TestDiskUse(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name string, n int) {
-		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, n), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, name), make([]byte, n), 0o600))
 	}
-	if err := os.Mkdir(filepath.Join(dir, "d"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Mkdir(filepath.Join(dir, "d"), 0o700))
 	target := &Target{DataDirs: []string{dir}}
 	before, err := diskBefore(target)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	write("a", 10_000)
 	write("d/b", 1)
-	if err := os.Link(filepath.Join(dir, "a"), filepath.Join(dir, "d", "again")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink("/proc", filepath.Join(dir, "d", "elsewhere")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.Link(filepath.Join(dir, "a"), filepath.Join(dir, "d", "again")))
+	testkit.NoError(t, os.Symlink("/proc", filepath.Join(dir, "d", "elsewhere")))
 	d, err := before.growth(target, 5000)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if d.Apparent != 10_001 || d.Files != 2 || d.ApparentPerRaw != 10_001.0/5000 || d.Allocated < 0 || d.Dirs != 1 {
 		t.Errorf("%+v", d)
 	}
@@ -357,7 +327,7 @@ func keys(m map[string]any) []string { return slices.Sorted(maps.Keys(m)) }
 
 // TestFailover: the survivors' silence is measured, whichever node leads.
 func TestFailover(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	silence := 150 * time.Millisecond
 	n := &killable{t: t, silence: silence}
 	target := &Target{Accounts: accounts(2), Nodes: n}
@@ -368,9 +338,7 @@ func TestFailover(t *testing.T) {
 		target.Delivery.Addrs = append(target.Delivery.Addrs, f.listen(t, false, nil, false))
 	}
 	r, err := Failover(t.Context(), target, FailoverOptions{Kills: 3, Source: text, Pause: 20 * time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if len(r.Kills) != 3 || r.Ops != 3 || r.Failed() > 0 || r.Latency.Count != 3 || n.restarts != 3 {
 		t.Fatalf("%+v, %d restarts", r, n.restarts)
 	}

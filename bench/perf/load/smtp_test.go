@@ -15,7 +15,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/bench/lab/client"
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDeliver checks that every sending mode delivers the right bytes to the right
@@ -42,7 +42,7 @@ func TestDeliver(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f, _ := newFakes()
-			cert := certtest.NewServerConfig("localhost")
+			cert := testkit.NewTLSConfig("localhost")
 			target := &Target{Name: "fake", Accounts: accounts(3), InsecureTLS: true}
 			target.Delivery.TLS = c.tls
 			if c.lmtp {
@@ -52,9 +52,7 @@ func TestDeliver(t *testing.T) {
 				target.Delivery.Addrs = append(target.Delivery.Addrs, f.listen(t, c.lmtp, cert, c.tls == TLSImplicit))
 			}
 			r, err := Deliver(t.Context(), target, DeliverOptions{Options: Options{Connections: 4, Count: 12}, Source: src, BDAT: c.bdat})
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if r.Ops != 12 || r.Failed() > 0 || r.Latency.Count != 12 || r.Answer == nil || r.Answer.Count != 12 || r.Rate <= 0 {
 				t.Fatalf("%+v", r)
 			}
@@ -113,9 +111,7 @@ func TestDeliverRefused(t *testing.T) {
 		}
 		target := &Target{Accounts: accounts(1), Delivery: Delivery{Addrs: []string{f.listen(t, false, nil, false)}}}
 		r, err := Deliver(t.Context(), target, DeliverOptions{Options: Options{Count: 12}, Source: text, BDAT: bdat})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		step := "message"
 		if bdat {
 			step = "BDAT"
@@ -148,9 +144,7 @@ type plain struct {
 func (p *plain) listen(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
@@ -216,9 +210,7 @@ func TestWithoutExtensions(t *testing.T) {
 	target := &Target{Accounts: accounts(1), Delivery: Delivery{Addrs: []string{p.listen(t)}}}
 	src := script{"Message-ID: <1@x>\r\n\r\n\xe5\r\n"}
 	r, err := Deliver(t.Context(), target, DeliverOptions{Options: Options{Count: 7}, Source: src, From: "me@example.org"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if r.Ops != 5 || r.Errors["message: 421 4.3.2"] != 2 || len(r.Errors) != 1 {
 		t.Errorf("%d answered, errors %v", r.Ops, r.Errors)
 	}

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/report"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fakePeer is a server that does nothing but note what happens to it.
@@ -52,9 +52,7 @@ func (f *fakePeer) Stop(context.Context) error {
 // fakes makes a comparison of fake peers with one workload.
 func fakes(t *testing.T, dir string, diary *[]string, work func(ctx context.Context, s *server) error, peers ...*fakePeer) *Comparison {
 	t.Helper()
-	if err := os.MkdirAll(filepath.Join(dir, "runs"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.MkdirAll(filepath.Join(dir, "runs"), 0o755))
 	w := report.Work{Name: "work", Metrics: []report.Metric{report.Rate}}
 	c := &Comparison{dir: dir, opts: Options{Rounds: 2, Duration: time.Second, Full: true, Scratch: filepath.Join(dir, "s")}}
 	c.jobs = []job{{name: "work", stage: empty, works: []report.Work{w}, delivery: true, run: func(ctx context.Context, s *server) ([]report.Run, error) {
@@ -88,17 +86,13 @@ func good(context.Context, *server) error { return nil }
 func TestTurns(t *testing.T) {
 	var diary []string
 	c := fakes(t, t.TempDir(), &diary, good, &fakePeer{name: "a"}, &fakePeer{name: "b"})
-	if err := c.Run(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Run(t.Context()))
 	once := []string{"a start f", "a work", "a stop", "b start f", "b work", "b stop"}
 	if want := append(slices.Clone(once), once...); !slices.Equal(diary, want) {
 		t.Errorf("%q", diary)
 	}
 	r, err := c.Report()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if s := r.Stat("b", "work", "rate"); s.N != 2 || s.Median != 5 {
 		t.Errorf("%+v", s)
 	}
@@ -132,17 +126,13 @@ func TestResume(t *testing.T) {
 		t.Errorf("%s comes last", last)
 	}
 	r, err := c.Report()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if len(r.Runs) != 3 || len(r.Failures().Rows) != 1 {
 		t.Errorf("%+v", r.Runs)
 	}
 	diary = nil
 	again := fakes(t, dir, &diary, good, &fakePeer{name: "a"}, &fakePeer{name: "b"})
-	if err := again.Run(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, again.Run(t.Context()))
 	if want := []string{"b start f", "b work", "b stop", "b start f", "b work", "b stop"}; !slices.Equal(diary, want) {
 		t.Errorf("%q", diary)
 	}
@@ -156,13 +146,9 @@ func TestResume(t *testing.T) {
 func TestFailingPeer(t *testing.T) {
 	var diary []string
 	c := fakes(t, t.TempDir(), &diary, good, &fakePeer{name: "a", failing: errors.New("no port")}, &fakePeer{name: "b"})
-	if err := c.Run(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Run(t.Context()))
 	r, err := c.Report()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if s := r.Stat("b", "work", "rate"); s.N != 2 {
 		t.Errorf("b: %+v", s)
 	}
@@ -176,14 +162,10 @@ func TestFailingPeer(t *testing.T) {
 func TestWipe(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "x")
 	for _, sub := range []string{"node2", "queue/pid"} {
-		if err := os.MkdirAll(filepath.Join(dir, sub), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.MkdirAll(filepath.Join(dir, sub), 0o755))
 	}
 	p, err := process.Start(t.Context(), filepath.Join(dir, "node2", "pid"), filepath.Join(dir, "log"), exec.Command("sleep", "600"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if err := stopLeftovers(t.Context(), dir); err != nil {
 		t.Error(err)
 	}
@@ -250,12 +232,10 @@ func TestOptions(t *testing.T) {
 
 // TestMachine: the probe answers, and leaves nothing.
 func TestMachine(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	dir := t.TempDir()
 	m, err := DescribeMachine(t.Context(), dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if m.Cores < 1 || m.Syncs <= 0 || m.Syncs16 <= 0 || m.FileSystem == "" {
 		t.Errorf("%+v", m)
 	}

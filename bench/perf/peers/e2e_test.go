@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestPeers starts every installed peer twice on one directory, delivers and reads
@@ -35,26 +36,18 @@ func TestPeers(t *testing.T) {
 			if errors.Is(err, ErrNotInstalled) {
 				t.Skip(err)
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			t.Log(v)
 			// Servers run as users of their own, which may not enter what
 			// t.TempDir makes.
 			dir, err := os.MkdirTemp("/tmp", "pe")
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := os.Chmod(dir, 0o755); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
+			testkit.NoError(t, os.Chmod(dir, 0o755))
 			defer os.RemoveAll(dir)
 			for round := range 2 {
 				before := time.Now()
 				target, err := p.Start(t.Context(), filepath.Join(dir, "x"))
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				t.Log("started in", time.Since(before))
 				var all []process.Stat
 				for _, pid := range target.PIDs() {
@@ -96,18 +89,14 @@ func TestPeers(t *testing.T) {
 
 func findAltmail(t testing.TB) string {
 	bin, err := lab.Build(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return bin
 }
 
 // TestRelayPeers checks that altmail and Postfix with OpenDKIM sign the same fields with two keys.
 func TestRelayPeers(t *testing.T) {
 	sink, err := load.NewSink()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer sink.Close()
 	all := All(Config{Altmail: findAltmail(t), Accounts: 1, Smarthost: sink.Addr})
 	var fields [][]string
@@ -116,13 +105,9 @@ func TestRelayPeers(t *testing.T) {
 			t.Skip(err)
 		}
 		dir, err := os.MkdirTemp("/tmp", "pe")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer os.RemoveAll(dir)
-		if err := os.Chmod(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.Chmod(dir, 0o755))
 		target, err := p.Start(t.Context(), dir)
 		if errors.Is(err, ErrNotInstalled) {
 			t.Skip(err)
@@ -144,13 +129,9 @@ func TestRelayPeers(t *testing.T) {
 func deliver(t *testing.T, target *load.Target, id string) {
 	t.Helper()
 	c, err := net.Dial("tcp", target.Delivery.Addrs[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second)))
 	r := bufio.NewReader(c)
 	hello := "EHLO"
 	if target.Delivery.Proto == load.LMTP {
@@ -169,9 +150,7 @@ func deliver(t *testing.T, target *load.Target, id string) {
 		}
 		for {
 			line, err := r.ReadString('\n')
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if !strings.HasPrefix(line, step.want) {
 				t.Fatalf("%q: %q", step.send, line)
 			}
@@ -186,13 +165,9 @@ func deliver(t *testing.T, target *load.Target, id string) {
 func fetch(t *testing.T, addr string, a load.Account, n int) {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second)))
 	if _, err := fmt.Fprintf(c, "a LOGIN %s %s\r\nb SELECT INBOX\r\nc FETCH 1:* BODY.PEEK[]\r\nd LOGOUT\r\n", a.Address, a.Password); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/perf/report"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // measuredOf lists the workloads of a round at a peer.
@@ -84,9 +85,7 @@ func TestEstimate(t *testing.T) {
 		c.peers = append(c.peers, All(Config{})[n])
 	}
 	whole, err := c.estimateRemaining(1, progressed{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Log(whole)
 	if whole < 25*time.Minute || whole > 55*time.Minute {
 		t.Errorf("%s", whole)
@@ -109,9 +108,7 @@ func TestEstimateSaid(t *testing.T) {
 	var diary, said []string
 	c := fakes(t, t.TempDir(), &diary, good, &fakePeer{name: "a"})
 	c.opts.Log = func(s string) { said = append(said, s) }
-	if err := c.Run(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.Run(t.Context()))
 	if all := fmt.Sprint(said); !strings.Contains(all, "2 rounds") || strings.Count(all, "about") != 2 {
 		t.Errorf("%s", all)
 	}

@@ -14,7 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // sample is a small comparison with everything that can happen: several rounds, a
@@ -71,7 +71,7 @@ func sample() *Report {
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
-	goldentest.Check(t, path, got)
+	testkit.CheckGolden(t, path, got)
 }
 
 func TestGolden(t *testing.T) {
@@ -81,9 +81,7 @@ func TestGolden(t *testing.T) {
 		"report.json": func(r *Report, w io.Writer) error { return r.JSON(w) },
 	} {
 		var b bytes.Buffer
-		if err := write(sample(), &b); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, write(sample(), &b))
 		golden(t, name, b.Bytes())
 	}
 }
@@ -93,15 +91,11 @@ func TestGolden(t *testing.T) {
 func TestPlots(t *testing.T) {
 	render := func(format string) map[string][]byte {
 		fs, err := sample().Plots()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		out := map[string][]byte{}
 		for _, f := range fs {
 			var b bytes.Buffer
-			if err := f.Write(&b, format); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, f.Write(&b, format))
 			out[f.Name] = b.Bytes()
 		}
 		return out
@@ -242,9 +236,7 @@ func distant() *Report {
 func TestSideBySide(t *testing.T) {
 	r := distant()
 	var b bytes.Buffer
-	if err := r.SideBySide(r.Works, []string{"a", "b", "absent"}, [][2]string{{"b", "a"}, {"a", "absent"}}).Markdown(&b); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.SideBySide(r.Works, []string{"a", "b", "absent"}, [][2]string{{"b", "a"}, {"a", "absent"}}).Markdown(&b))
 	const want = `| work | a | b | b ÷ a | target |
 |---|---:|---:|---:|---:|
 | slow | 20.12 [10.00–30.00] | 40.00 | 1.99 | ≤ 25, **missed** |
@@ -258,13 +250,9 @@ func TestSideBySide(t *testing.T) {
 func TestScaledPlot(t *testing.T) {
 	r := distant()
 	f, err := r.ScaledPlot("name", "title", r.Works)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var b bytes.Buffer
-	if err := f.Write(&b, "svg"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, f.Write(&b, "svg"))
 	for text, want := range map[string]bool{">20.1<": true, ">40.0<": true, ">0.25<": true, "fill:#FFFFFF": true, "absent": false, "unmeasured": false, "NaN": false} {
 		if bytes.Contains(b.Bytes(), []byte(text)) != want {
 			t.Errorf("the plot has %s: %t", text, !want)

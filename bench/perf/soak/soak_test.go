@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/bench/faults/provider"
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/host/ram"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func makeProviderOptions(t *testing.T, bin string) provider.Options {
@@ -24,9 +25,7 @@ func TestSeededLeak(t *testing.T) {
 		t.Skip("it takes over half an hour; see .ci/long leak")
 	}
 	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "leak_commands", "faults")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o := Options{Options: makeProviderOptions(t, bin), Duration: (leastMinutes + 1) * time.Minute, Users: 20, Dormant: 750}
 	r, err := Run(t.Context(), o)
 	if r == nil {
@@ -44,13 +43,9 @@ func TestSeededLeak(t *testing.T) {
 // TestSoak runs a short soak test, and checks that it measured every resource.
 func TestSoak(t *testing.T) {
 	bin, err := lab.Build(t.Context(), t.TempDir(), "faults")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r, err := Run(t.Context(), Options{Options: makeProviderOptions(t, bin), Duration: 30 * time.Second, Users: 4, Dormant: 8})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, resource := range append([]string{cpuTime, caches}, boundedResources...) {
 		if values := r.traceHighest(resource).Y; len(values) == 0 || values[0] <= 0 {
 			t.Errorf("%s: the samples are %v", resource, values)

@@ -10,21 +10,16 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"altmail.se/altmail/cluster/testkit"
+)
 
 func readFile(t *testing.T, fs vfs.FS, path string) string {
 	t.Helper()
 	f, err := fs.Open(path)
-	must(t, err)
+	testkit.NoError(t, err)
 	b, err := io.ReadAll(f)
-	must(t, errors.Join(err, f.Close()))
+	testkit.NoError(t, errors.Join(err, f.Close()))
 	return string(b)
 }
 
@@ -33,8 +28,8 @@ func TestReplaceFile(t *testing.T) {
 	const path = "a/b/file"
 	for k := 1; ; k++ {
 		mem := vfs.NewCrashableMem()
-		must(t, MakeDir(mem, "a/b"))
-		must(t, ReplaceFile(mem, path, path+".tmp", []byte("old")))
+		testkit.NoError(t, MakeDir(mem, "a/b"))
+		testkit.NoError(t, ReplaceFile(mem, path, path+".tmp", []byte("old")))
 		n, isSync := 0, false
 		err := ReplaceFile(errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if n++; n != k {
@@ -64,11 +59,11 @@ func TestPrivate(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	for _, leftover := range []bool{false, true} {
 		if leftover {
-			must(t, os.WriteFile(path+".tmp", []byte("longer than the new content"), 0o600))
+			testkit.NoError(t, os.WriteFile(path+".tmp", []byte("longer than the new content"), 0o600))
 		}
-		must(t, ReplaceFile(Private, path, path+".tmp", []byte("new")))
+		testkit.NoError(t, ReplaceFile(Private, path, path+".tmp", []byte("new")))
 		info, err := os.Stat(path)
-		must(t, err)
+		testkit.NoError(t, err)
 		if got := readFile(t, Private, path); got != "new" || info.Mode() != 0o600 {
 			t.Errorf("%q, mode %v", got, info.Mode())
 		}
@@ -90,13 +85,9 @@ func (fs unreadableFS) OpenDir(name string) (vfs.File, error) {
 
 func TestMakeMissingDir(t *testing.T) {
 	mem := vfs.NewCrashableMem()
-	if err := MakeDir(mem, "/home/backup"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, MakeDir(mem, "/home/backup"))
 	for _, dir := range []string{"/home/backup", "/home/backup/mail/repo/"} {
-		if err := MakeMissingDir(unreadableFS{mem, "/home"}, dir); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, MakeMissingDir(unreadableFS{mem, "/home"}, dir))
 	}
 	if _, err := mem.CrashClone(vfs.CrashCloneCfg{}).Stat("/home/backup/mail/repo"); err != nil {
 		t.Errorf("a power loss took the directory: %v", err)

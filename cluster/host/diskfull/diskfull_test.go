@@ -13,14 +13,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"altmail.se/altmail/cluster/testkit"
+)
 
 // TestEveryWriteWaits: each operation succeeds although its first attempt finds the disk
 // full. A sync is not repeated.
@@ -33,25 +28,25 @@ func TestEveryWriteWaits(t *testing.T) {
 			}
 			return nil
 		})))
-		must(t, fs.MkdirAll("d", 0o700))
+		testkit.NoError(t, fs.MkdirAll("d", 0o700))
 		lock, err := fs.Lock("d/lock")
-		must(t, err)
+		testkit.NoError(t, err)
 		f, err := fs.Create("d/a", vfs.WriteCategoryUnspecified)
-		must(t, err)
+		testkit.NoError(t, err)
 		_, err = f.Write([]byte("one"))
-		must(t, err)
+		testkit.NoError(t, err)
 		if err := f.Sync(); !Is(err) {
 			t.Errorf("sync: %v", err)
 		}
-		must(t, errors.Join(f.Close(), fs.Link("d/a", "d/b"), fs.Remove("d/a")))
+		testkit.NoError(t, errors.Join(f.Close(), fs.Link("d/a", "d/b"), fs.Remove("d/a")))
 		f, err = fs.ReuseForWrite("d/b", "d/c", vfs.WriteCategoryUnspecified)
-		must(t, err)
+		testkit.NoError(t, err)
 		_, err = f.WriteAt([]byte("two"), 3)
-		must(t, err)
+		testkit.NoError(t, err)
 		if b, err := io.ReadAll(io.NewSectionReader(f, 0, 6)); err != nil || string(b) != "onetwo" {
 			t.Errorf("read %q, %v", b, err)
 		}
-		must(t, errors.Join(f.Close(), lock.Close()))
+		testkit.NoError(t, errors.Join(f.Close(), lock.Close()))
 	})
 }
 

@@ -4,6 +4,8 @@ import (
 	"net"
 	"os/exec"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Two processes never get the same port, though none of them listens yet.
@@ -15,9 +17,7 @@ func TestApart(t *testing.T) {
 	for range 60 {
 		for _, p := range []*pool{&a, &b} {
 			addrs, err := p.freeAddresses(8)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			for _, addr := range addrs {
 				if given[addr] {
 					t.Fatalf("%s was given out before", addr)
@@ -33,19 +33,13 @@ func TestAgain(t *testing.T) {
 	var p pool
 	defer p.close()
 	one, err := p.freeAddresses(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	l, err := net.Listen("tcp", one[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer l.Close()
 	for range 2 * most {
 		addrs, err := p.freeAddresses(block)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, addr := range addrs {
 			if addr == one[0] {
 				t.Fatalf("%s has a server", addr)
@@ -82,13 +76,9 @@ func TestFreeWhileProcessesStart(t *testing.T) {
 	defer p.close()
 	for range 2000 { // fewer than a pool holds, so no port is used twice
 		addrs, err := p.freeAddresses(1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		l, err := net.Listen("tcp", addrs[0])
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		l.Close()
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -53,9 +54,7 @@ func TestSelfSignedFile(t *testing.T) {
 	cfg := Default()
 	cfg.Provider.Domain = "example.net"
 	c, err := pki.SelfSigned([]string{"mail.example.net"}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if got := cfg.ListCertificateFlaws(c.Leaf, time.Now()); !strings.Contains(strings.Join(condition.ListTexts(got), "\n"), "self-signed") {
 		t.Errorf("%q", got)
 	}

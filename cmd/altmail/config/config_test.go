@@ -7,22 +7,20 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func load(t *testing.T, text string) (*Config, error) {
 	t.Helper()
 	p := filepath.Join(t.TempDir(), "altmail.toml")
-	if err := os.WriteFile(p, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(p, []byte(text), 0o600))
 	return Load(p)
 }
 
 func TestSampleLoads(t *testing.T) {
 	b, err := Sample("node1", "node1.example.net:7190")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c, err := load(t, string(b))
 	if err != nil {
 		t.Fatalf("%v\n%s", err, b)
@@ -132,20 +130,14 @@ func TestOnlyThisHostIsTrusted(t *testing.T) {
 
 func TestTrustedByDefault(t *testing.T) {
 	sample, err := Sample("node1", "192.0.2.1:7000")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for line, want := range map[string]string{
 		"": "[127.0.0.1 ::1] true", "trusted = []": "[] false", `trusted = ["127.0.0.1", "::1"]`: "[127.0.0.1 ::1] false",
 	} {
 		path := filepath.Join(t.TempDir(), "altmail.toml")
-		if err := os.WriteFile(path, []byte(strings.Replace(string(sample), "[inbound]\n", "[inbound]\n"+line+"\n", 1)), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(path, []byte(strings.Replace(string(sample), "[inbound]\n", "[inbound]\n"+line+"\n", 1)), 0o600))
 		c, err := Load(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if got := fmt.Sprint(c.Inbound.Trusted, c.Inbound.TrustedByDefault); got != want {
 			t.Errorf("%q: got %s, want %s", line, got, want)
 		}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const minimal = "name='n1'\ndata_dir='/d'\n[cluster]\nadvertise='h:1'\n"
@@ -12,9 +14,7 @@ const minimal = "name='n1'\ndata_dir='/d'\n[cluster]\nadvertise='h:1'\n"
 func mustFind(t testing.TB, key string) Setting {
 	t.Helper()
 	s, err := FindSetting(key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return s
 }
 
@@ -88,9 +88,7 @@ func TestScope(t *testing.T) {
 
 func TestMerge(t *testing.T) {
 	file, err := load(t, minimal+"[Limits]\nsessions_per_account=128\nmemory_in_flight='55MiB'\n")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c, refused := file.Merge(map[string]string{
 		"limits.sessions_per_account": "200", "limits.message_size": "'60MiB'", "future.key": "1", "data_dir": "'/x'",
 		"inbound.trusted": "[]", "outbound.smarthost": "'r:25'", "outbound.smarthost_user": "'u'",
@@ -109,9 +107,7 @@ func TestMerge(t *testing.T) {
 // A setting of a newer version must not cost those that are valid only together.
 func TestMergeBesideUnknownSetting(t *testing.T) {
 	file, err := load(t, minimal)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c, refused := file.Merge(map[string]string{
 		"accounts.read_only_after": "'3d'", "accounts.defer_after": "'7d'", "accounts.close_after": "'10d'", "future.key": "1",
 	})
@@ -122,12 +118,8 @@ func TestMergeBesideUnknownSetting(t *testing.T) {
 
 func TestReload(t *testing.T) {
 	c, err := load(t, minimal+"[limits]\nsessions_per_account=200\n")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(c.path, []byte("stale_reads=true\n"+minimal+"[imap]\nlisten=[]\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, os.WriteFile(c.path, []byte("stale_reads=true\n"+minimal+"[imap]\nlisten=[]\n"), 0o600))
 	next, restart, err := c.Reload()
 	if err != nil || !next.StaleReads || next.Limits.SessionsPerAccount != 128 || len(next.IMAP.Listen) != 1 || !slices.Equal(restart, []string{"imap.listen"}) {
 		t.Errorf("%+v, %v, %v", next, restart, err)

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDemoJSON: the line demo --json prints, which fault runs and people's
@@ -21,9 +23,7 @@ func TestDemoJSON(t *testing.T) {
 		}},
 		Account: Account{Address: "demo@altmail.example", Password: "secret"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	const want = `{"nodes":[{"name":"node1","pid":4711,"data_dir":"/d/node1/data","config":"/d/node1/altmail.toml",` +
 		`"smtp":"127.0.0.1:1","submission":"127.0.0.1:2","submissions":"127.0.0.1:3",` +
 		`"imap":"127.0.0.1:4","imaps":"127.0.0.1:5","lmtp":"127.0.0.1:6","admin":"127.0.0.1:7",` +
@@ -38,15 +38,11 @@ func TestDemoJSON(t *testing.T) {
 func TestStopStarting(t *testing.T) {
 	dir := t.TempDir()
 	exe := filepath.Join(dir, "node")
-	if err := os.WriteFile(exe, []byte("#!/bin/sh\nexec sleep 600\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(exe, []byte("#!/bin/sh\nexec sleep 600\n"), 0o700))
 	n := &Node{Name: "node1", Config: filepath.Join(dir, "altmail.toml"), DataDir: filepath.Join(dir, "data")}
 	d := &Cluster{Context: t.Context(), Stderr: io.Discard, Exe: exe}
 	d.Info.Nodes = []*Node{n}
-	if err := d.Serve(n); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, d.Serve(n))
 	stopped := make(chan struct{})
 	go func() { d.Stop(); close(stopped) }()
 	select {

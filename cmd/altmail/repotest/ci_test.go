@@ -6,15 +6,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // findInFile returns the words that the first group of a pattern matches in a file of the repository.
 func findInFile(t *testing.T, name, pattern string) (words []string) {
 	t.Helper()
 	text, err := os.ReadFile("../../../" + name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, match := range regexp.MustCompile(pattern).FindAllStringSubmatch(string(text), -1) {
 		words = append(words, strings.Fields(match[1])...)
 	}

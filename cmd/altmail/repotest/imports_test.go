@@ -11,6 +11,7 @@ import (
 type rule struct {
 	name   string
 	from   []string          // packages below the module; "x/..." is x and all under it
+	unless []string          // packages that from covers, but the rule does not
 	never  []string          // forbidden imports; those in this module begin with "./"
 	why    string            // what would break
 	but    []string          // imports allowed despite never
@@ -21,7 +22,28 @@ type rule struct {
 // simulates is the reason for the exceptions of mailstore/sim, which has only tests.
 const simulates = "tests that put a node's parts together, as cmd/altmail does"
 
+// testkitPackage imports no package of this module, so no rule keeps it from a test or a test helper.
+const testkitPackage = "cluster/testkit"
+
+// testHelpers are the packages that only tests and other test helpers import.
+var testHelpers = []string{
+	testkitPackage,
+	"cluster/group/grouptest",
+	"frontend/domain/acme/acmetest",
+	"frontend/provider/provision/provisiontest",
+	"mailstore/offload/offloadtest",
+	"mailstore/state/statetest",
+	"mailstore/storetest",
+}
+
 var rules = []rule{
+	{
+		name:  "testkit imports no package of this module",
+		from:  []string{testkitPackage},
+		never: []string{"./..."},
+		why:   "the tests of every package import it",
+		tests: true,
+	},
 	{
 		name:  "crypto imports no package of this module",
 		from:  []string{"crypto/..."},
@@ -34,6 +56,14 @@ var rules = []rule{
 		from:  []string{"cluster"},
 		never: []string{"./..."},
 		why:   "the other packages share its types",
+		tests: true,
+	},
+	{
+		name:  "the host's packages know nothing of replication",
+		from:  []string{"cluster/host/..."},
+		never: []string{"./cluster/..."},
+		but:   []string{"./cluster", "./cluster/host/..."},
+		why:   "whoever studies replication can skip them, and the protocols use them too",
 		tests: true,
 	},
 	{
@@ -110,6 +140,13 @@ var rules = []rule{
 		tests: true,
 	},
 	{
+		name:   "within frontend, only admin and web import the provider's business",
+		from:   []string{"frontend/..."},
+		unless: []string{"frontend/admin/...", "frontend/web/...", "frontend/provider/..."},
+		never:  []string{"./frontend/provider/..."},
+		why:    "whoever works on mail can skip that folder",
+	},
+	{
 		name:  "provision and domain do not import a protocol",
 		from:  []string{"frontend/provider/provision", "frontend/domain/..."},
 		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/pop3/...", "./frontend/managesieve/...", "./frontend/admin/...", "connectrpc.com/..."},
@@ -153,12 +190,11 @@ var rules = []rule{
 		},
 	},
 	{
-		name:   "the state imports neither keys nor replication",
-		from:   []string{"mailstore/state/..."},
-		never:  []string{"./crypto/...", "./cluster/..."},
-		but:    []string{"./cluster", "./cluster/host/disk"},
-		why:    "a machine's decisions depend only on its rows and the entry",
-		except: map[string]string{"mailstore/state/statetest -> cluster/goldentest": "test helpers read golden files"},
+		name:  "the state imports neither keys nor replication",
+		from:  []string{"mailstore/state/..."},
+		never: []string{"./crypto/...", "./cluster/..."},
+		but:   []string{"./cluster", "./cluster/host/disk"},
+		why:   "a machine's decisions depend only on its rows and the entry",
 	},
 	{
 		name:  "the generic machine and the directory know no mail commands",
@@ -213,28 +249,11 @@ var rules = []rule{
 		why: "an operator should download, build and audit only the server; they belong in cmd/altmail-bench",
 	},
 	{
-		name:  "the test authority stays in tests",
-		from:  []string{"cmd/...", "crypto/...", "cluster/...", "mailstore/...", "frontend/..."},
-		never: []string{"./frontend/domain/acme/acmetest"},
-		why:   "the server must not link a certificate authority",
-	},
-	{
 		name:   "test helpers stay in tests",
-		from:   []string{"cmd/...", "frontend/...", "bench/..."},
-		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./cluster/goldentest", "./cluster/waittest", "./cluster/certtest", "./frontend/provider/provision/provisiontest"},
-		except: map[string]string{"frontend/provider/provision/provisiontest -> mailstore/storetest": "it is a test helper too"},
-		why:    "they open stores without the guards of a node",
-	},
-	{
-		name: "test helpers stay in tests (stores)",
-		from: []string{"mailstore/...", "cluster/..."},
-		except: map[string]string{
-			"mailstore/storetest -> mailstore/offload/offloadtest": "it is a test helper too",
-			"mailstore/state/statetest -> cluster/goldentest":      "it is a test helper too",
-			"mailstore/offload/offloadtest -> cluster/waittest":    "it is a test helper too",
-		},
-		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest", "./cluster/slowtest", "./cluster/goldentest", "./cluster/waittest", "./cluster/certtest"},
-		why:   "they open stores without the guards of a node",
+		from:   []string{"..."},
+		unless: testHelpers,
+		never:  markOurs(testHelpers),
+		why:    "they open stores without the guards of a node, and the server must not link a certificate authority",
 	},
 }
 
@@ -255,13 +274,31 @@ func ours(path string) string {
 	return path
 }
 
+// markOurs writes packages of this module as the rules write imports.
+func markOurs(packages []string) []string {
+	var imports []string
+	for _, pkg := range packages {
+		imports = append(imports, "./"+pkg)
+	}
+	return imports
+}
+
+// coversPackage reports whether the rule is about a package.
+func (r rule) coversPackage(pkg string) bool {
+	matches := func(pattern string) bool { return in(pattern, pkg) }
+	return slices.ContainsFunc(r.from, matches) && !slices.ContainsFunc(r.unless, matches)
+}
+
 // forbids reports whether a rule forbids an import, and returns the key of the
 // exception that would allow it.
 func (r rule) forbids(from, to string, test bool) (key string, bad bool) {
-	if test && !r.tests || !slices.ContainsFunc(r.from, func(p string) bool { return in(p, from) }) {
+	if test && !r.tests || !r.coversPackage(from) {
 		return "", false
 	}
 	to = ours(to)
+	if to == "./"+testkitPackage && (test || slices.Contains(testHelpers, from)) {
+		return "", false
+	}
 	covers := func(p string) bool { return in(p, to) }
 	if !slices.ContainsFunc(r.never, covers) || slices.ContainsFunc(r.but, covers) || to == "./"+from {
 		return "", false
@@ -274,7 +311,7 @@ func TestImports(t *testing.T) {
 	used := make([]map[string]bool, len(rules))
 	for _, f := range source(t) {
 		for i, r := range rules {
-			if slices.ContainsFunc(r.from, func(p string) bool { return in(p, f.pkg) }) {
+			if r.coversPackage(f.pkg) {
 				seen[i]++
 			}
 			for _, to := range f.imports() {

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // labelPattern matches the label of a promise, rule or guard. P50 and P99 are percentiles.
@@ -57,9 +59,7 @@ func readProse(t *testing.T) map[string]string {
 		texts[p] = string(b)
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return texts
 }
 

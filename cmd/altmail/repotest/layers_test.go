@@ -4,8 +4,11 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // layers maps each folder in the package table of CONTRIBUTING.md to the number of its row.
@@ -14,9 +17,7 @@ type layers map[string]int
 func readLayers(t *testing.T) layers {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, "CONTRIBUTING.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, rest, found := strings.Cut(string(text), "| folder | purpose |\n|---|---|\n")
 	if !found {
 		t.Fatal("CONTRIBUTING.md has no table of packages")
@@ -91,6 +92,20 @@ func TestTableForbidsOtherImports(t *testing.T) {
 	} {
 		if l.allowsImport(c.from, c.to) {
 			t.Errorf("%s: %s may import %s", name, c.from, c.to)
+		}
+	}
+}
+
+// replication lists the folders of cluster that are about replication.
+var replication = []string{"fitness", "group", "journal", "logstore", "member", "node", "snapshot", "transport"}
+
+func TestClusterShowsReplication(t *testing.T) {
+	entries, err := os.ReadDir(filepath.Join(root, "cluster"))
+	testkit.NoError(t, err)
+	for _, e := range entries {
+		isSetAside := e.Name() == "host" || e.Name() == "testkit" || e.Name() == "testdata"
+		if e.IsDir() && !isSetAside && !slices.Contains(replication, e.Name()) {
+			t.Errorf("cluster/%s is not known as a part of replication; list it here if it is one, or move it to cluster/host", e.Name())
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // listeningFiles are the files that may open a listener, with what guards it. One that the network
@@ -37,9 +39,7 @@ func TestListenersAreGuarded(t *testing.T) {
 
 func TestTestsOfGuardsExist(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root, "docs/design/guards.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	files := source(t)
 	for _, name := range regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(string(page), -1) {
 		if !slices.ContainsFunc(files, func(f *file) bool { return bytes.Contains(f.text, []byte("\nfunc "+name+"(")) }) {

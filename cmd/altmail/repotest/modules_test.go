@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestModuleLabels checks that go.mod labels exactly the modules that the program does not link.
@@ -18,14 +20,10 @@ func TestModuleLabels(t *testing.T) {
 	// With cgo, Pebble links one more module than in the release.
 	list.Env = append(os.Environ(), "GOOS=linux", "CGO_ENABLED=1")
 	output, err := list.Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	linked := strings.Fields(string(output))
 	text, err := os.ReadFile(filepath.Join(root, "go.mod"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	requirement := regexp.MustCompile(`(?m)^\t(\S+) v\d`)
 	for block := range strings.SplitSeq(string(text), "\n\n") {
 		isLabelled := strings.Contains(block, label)

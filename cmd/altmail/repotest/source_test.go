@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -92,9 +94,7 @@ func source(t *testing.T) []*file {
 			})
 			return nil
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 	}
 	if len(out) < 50 {
 		t.Fatalf("only %d Go files found; the root is not where it should be", len(out))

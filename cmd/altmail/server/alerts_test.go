@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/settings"
 	"altmail.se/altmail/frontend/admin/alert"
@@ -22,13 +23,6 @@ type contactFixture struct {
 	bo    *lookup.Account
 }
 
-func (f *contactFixture) must(err error) {
-	f.Helper()
-	if err != nil {
-		f.Fatal(err)
-	}
-}
-
 func newContactFixture(t *testing.T) *contactFixture {
 	s := storetest.New(t)
 	cfg := config.Default()
@@ -36,13 +30,13 @@ func newContactFixture(t *testing.T) *contactFixture {
 	n.sender.runner = queue.New(queue.Config{})
 	n.sender.keys = sign.NewKeys(s.Lookup)
 	f := &contactFixture{T: t, stack: s, node: n}
-	f.must(s.Commit.SetPostmaster(t.Context(), s.AddAccount("anna@example.org", "secret")))
+	testkit.NoError(t, s.Commit.SetPostmaster(t.Context(), s.AddAccount("anna@example.org", "secret")))
 	f.bo = s.Account("bo@example.org", "secret")
 	return f
 }
 
 func (f *contactFixture) setStep(step lookup.Step) {
-	f.must(f.stack.Commit.ChangeAccount(f.Context(), f.bo.ID(), func(c *commit.AccountChange) error {
+	testkit.NoError(f, f.stack.Commit.ChangeAccount(f.Context(), f.bo.ID(), func(c *commit.AccountChange) error {
 		c.Terms.Unpaid.Step = step
 		return nil
 	}))
@@ -53,8 +47,8 @@ func TestContactIsFoundWithoutMajority(t *testing.T) {
 	if len(f.node.listContactNotes(t.Context(), "bo@example.org")) != 1 {
 		t.Error("a contact without forwarding gets no note")
 	}
-	f.must(f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
-	f.must(f.stack.Commit.SetForward(t.Context(), "anna@example.org", []string{"anna@far.example"}))
+	testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
+	testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "anna@example.org", []string{"anna@far.example"}))
 	f.stack.Unavailable(true)
 	defer f.stack.Unavailable(false)
 	for address, want := range map[string]string{
@@ -82,23 +76,23 @@ func TestRestrictedContactGetsAlerts(t *testing.T) {
 		queued   string
 	}{
 		"unrestricted": {func(*contactFixture) {}, 0, "bo@example.org"},
-		"full":         {func(f *contactFixture) { f.must(f.stack.Commit.SetQuota(f.Context(), f.bo.ID(), 1, 0)) }, 1, "bo@far.example"},
+		"full":         {func(f *contactFixture) { testkit.NoError(t, f.stack.Commit.SetQuota(f.Context(), f.bo.ID(), 1, 0)) }, 1, "bo@far.example"},
 		"read-only":    {func(f *contactFixture) { f.setStep(lookup.StepReadOnly) }, 1, "bo@far.example"},
 		"deferred":     {func(f *contactFixture) { f.setStep(lookup.StepDeferred) }, 1, "bo@far.example"},
 		"closed":       {func(f *contactFixture) { f.setStep(lookup.StepClosed) }, 0, "postmaster@example.org"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newContactFixture(t)
-			f.must(f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
+			testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
 			c.restrict(f)
-			f.must(f.node.queueAlert(t.Context(), "bo@example.org", &alert.Mail{}))
+			testkit.NoError(t, f.node.queueAlert(t.Context(), "bo@example.org", &alert.Mail{}))
 			var queued []string
-			f.must(f.stack.Lookup.Queue(t.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
+			testkit.NoError(t, f.stack.Lookup.Queue(t.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
 				queued = append(queued, e.To[0].Address)
 				return nil
 			}))
 			inbox, err := f.bo.Mailbox(lookup.Inbox)
-			f.must(err)
+			testkit.NoError(t, err)
 			if inbox.Exists != c.stored || !slices.Equal(queued, []string{c.queued}) {
 				t.Errorf("%d stored and queued for %q; want %d and %s", inbox.Exists, queued, c.stored, c.queued)
 			}
@@ -109,8 +103,8 @@ func TestRestrictedContactGetsAlerts(t *testing.T) {
 func TestGroupAsContact(t *testing.T) {
 	const address = "ops@example.org"
 	f := newContactFixture(t)
-	f.must(f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
-	f.must(f.stack.Commit.ChangeGroup(t.Context(), address, func(g *lookup.GroupAddress) error {
+	testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
+	testkit.NoError(t, f.stack.Commit.ChangeGroup(t.Context(), address, func(g *lookup.GroupAddress) error {
 		g.Address = address
 		g.Members = append(g.Members, f.bo.ID())
 		return nil

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -28,7 +29,7 @@ func TestAlertSurvivesPanicInStatus(t *testing.T) {
 		f.node.billing.Settings = nil
 		f.checkFault(jobFaults[0], func(i int) bool { return f.table[i].Name == "account-sweep" })
 		status, err := f.api.ClusterStatus(t.Context(), nil)
-		f.must(err)
+		testkit.NoError(t, err)
 		for _, c := range status.Conditions {
 			if c.Code == "status_unreadable" && c.Subject == "billing" {
 				return
@@ -46,7 +47,7 @@ func TestFirstLineNamesExpiredAutomaticCertificate(t *testing.T) {
 			issued := &tls.Certificate{Leaf: &x509.Certificate{NotAfter: time.Now().Add(left)}}
 			f.node.cert.Choose = func(string, *tls.Certificate) *tls.Certificate { return issued }
 			status, err := f.api.ClusterStatus(t.Context(), nil)
-			f.must(err)
+			testkit.NoError(t, err)
 			if strings.Contains(status.Service.Text, "the certificate has expired") != want {
 				t.Errorf("with %s left: %s", left, status.Service.Text)
 			}
@@ -58,7 +59,7 @@ func TestFirstLineNamesExpiredAutomaticCertificate(t *testing.T) {
 func (f *jobFixture) expectCondition(code string, want bool) {
 	f.Helper()
 	status, err := f.api.ClusterStatus(f.Context(), nil)
-	f.must(err)
+	testkit.NoError(f, err)
 	if slices.ContainsFunc(status.Conditions, func(c *adminpb.Condition) bool { return c.Code == code }) != want {
 		f.Fatalf("want %s: %v; the status has %v", code, want, status.Conditions)
 	}
@@ -100,7 +101,7 @@ func TestStatusNamesFailedPasswordLink(t *testing.T) {
 		}
 		f.expectCondition("password_link_failed", true)
 		f.replaceContact()
-		f.must(mailLink())
+		testkit.NoError(t, mailLink())
 		f.expectCondition("password_link_failed", false)
 	})
 }
@@ -118,10 +119,10 @@ func TestStatusNamesRefusedWebhook(t *testing.T) {
 		post(right, time.Now())
 		f.expectCondition("webhook_refused", false) // billing is off
 
-		f.must(f.node.billing.SetSecrets(t.Context(), []string{wrong}))
+		testkit.NoError(t, f.node.billing.SetSecrets(t.Context(), []string{wrong}))
 		post(right, time.Now())
 		f.expectCondition("webhook_refused", true)
-		f.must(f.node.billing.SetSecrets(t.Context(), []string{right}))
+		testkit.NoError(t, f.node.billing.SetSecrets(t.Context(), []string{right}))
 		f.expectCondition("webhook_refused", false)
 
 		post(right, time.Now().Add(-time.Hour))

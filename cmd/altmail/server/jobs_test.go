@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
@@ -36,13 +37,6 @@ type jobFixture struct {
 	contacts int
 }
 
-func (f *jobFixture) must(err error) {
-	f.Helper()
-	if err != nil {
-		f.Fatal(err)
-	}
-}
-
 func newJobFixture(t *testing.T) *jobFixture {
 	f := &jobFixture{T: t}
 	cfg := config.Default()
@@ -52,19 +46,19 @@ func newJobFixture(t *testing.T) *jobFixture {
 	cfg.Outbound.LoopbackOnly = true
 	key := keyring.KeySource{1}
 	ring, err := keyring.Create(cfg.KeyringPath(), key)
-	f.must(err)
+	testkit.NoError(t, err)
 	_, err = member.Init(ring, cfg.Name, cfg.Cluster.AdvertiseAddr(), 1, FeatureLevel)
-	f.must(err)
+	testkit.NoError(t, err)
 	ring.Close()
 
 	n, err := Open(t.Context(), cfg, key, slog.New(slog.NewTextHandler(t.Output(), nil)), io.Discard)
-	f.must(err)
-	t.Cleanup(func() { f.must(n.Stop()) })
-	f.must(n.startMailGroups())
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, n.Stop()) })
+	testkit.NoError(t, n.startMailGroups())
 	n.members.Start()
 	n.startSender()
 	n.awaitNewCluster(1)
-	f.must(n.commit.AddDomain(t.Context(), "example.org"))
+	testkit.NoError(t, n.commit.AddDomain(t.Context(), "example.org"))
 	f.node = n
 	f.api = n.newAdminAPI()
 	table := n.listJobs(f.api)
@@ -77,22 +71,22 @@ func (f *jobFixture) replaceContact() *lookup.Account {
 	f.contacts++
 	address := fmt.Sprintf("operator%d@example.org", f.contacts)
 	id, err := f.node.commit.AddAccount(f.Context(), commit.AddAccount{Address: address, Password: []byte("secret")})
-	f.must(err)
-	f.must(f.node.commit.SetPostmaster(f.Context(), id))
+	testkit.NoError(f, err)
+	testkit.NoError(f, f.node.commit.SetPostmaster(f.Context(), id))
 	_, err = f.node.settings.Change(f.Context(), map[string]string{"provider.contact": address}, nil)
-	f.must(err)
-	f.must(f.node.settings.Sync(f.Context()))
+	testkit.NoError(f, err)
+	testkit.NoError(f, f.node.settings.Sync(f.Context()))
 	a, err := f.node.lookup.Open(f.Context(), id)
-	f.must(err)
+	testkit.NoError(f, err)
 	return a
 }
 
 // readInbox returns the words of an account's mail.
 func (f *jobFixture) readInbox(a *lookup.Account) string {
 	inbox, err := a.Mailbox(lookup.Inbox)
-	f.must(err)
+	testkit.NoError(f, err)
 	var raw []byte
-	f.must(export.ReadMessages(f.Context(), a, export.ListMailbox(inbox.ID), func(_ *mailstore.Message, b *lookup.Body) (err error) {
+	testkit.NoError(f, export.ReadMessages(f.Context(), a, export.ListMailbox(inbox.ID), func(_ *mailstore.Message, b *lookup.Body) (err error) {
 		raw, err = b.AppendRange(raw, 0, b.Size())
 		return err
 	}))
@@ -102,7 +96,7 @@ func (f *jobFixture) readInbox(a *lookup.Account) string {
 // listJobConditions returns the conditions of jobs in cluster status, by job.
 func (f *jobFixture) listJobConditions() map[string]condition.Condition {
 	status, err := f.api.ClusterStatus(f.Context(), nil)
-	f.must(err)
+	testkit.NoError(f, err)
 	found := map[string]condition.Condition{}
 	for _, c := range status.Conditions {
 		code := condition.Code(c.Code)
@@ -208,7 +202,7 @@ func TestDesignPageListsAllJobs(t *testing.T) {
 			want += fmt.Sprintf("| `%s` | %s | %.0f |\n", j.Name, j.Purpose, cmp.Or(j.Limit, job.DefaultLimit).Minutes())
 		}
 		page, err := os.ReadFile("../../../docs/design/jobs.md")
-		f.must(err)
+		testkit.NoError(t, err)
 		if !strings.Contains(string(page), want+"\n") {
 			t.Errorf("docs/design/jobs.md lacks this table:\n%s", want)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 
@@ -18,24 +19,16 @@ func TestKeepAlive(t *testing.T) {
 		t.Errorf("defaults: %+v", k)
 	}
 	l, err := listenAddr("127.0.0.1:0", func() time.Duration { return k.ProbeDelay() })
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer l.Close()
 	client, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer client.Close()
 	conn, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer conn.Close()
 	f, err := conn.(*net.TCPConn).File()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer f.Close()
 	for _, o := range []struct{ level, option, want int }{
 		{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1},

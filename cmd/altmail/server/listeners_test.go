@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestSocketOfAnother checks that everybody may connect to a mail socket. A local MTA runs as
@@ -13,14 +15,10 @@ func TestSocketOfAnother(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lmtp")
 	leaveStaleSocket(t, path)
 	l, err := listenAddr("unix:"+path, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer l.Close()
 	info, err := os.Stat(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if m := info.Mode().Perm(); m != 0o666 {
 		t.Errorf("mode %v", m)
 	}
@@ -33,11 +31,7 @@ func TestSocketOfAnother(t *testing.T) {
 func leaveStaleSocket(t *testing.T, path string) {
 	t.Helper()
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	l.SetUnlinkOnClose(false)
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, l.Close())
 }

@@ -8,6 +8,7 @@ import (
 	"testing/fstest"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 
@@ -24,18 +25,12 @@ func TestDataWatchNoticesEachLoss(t *testing.T) {
 			t.Run(store+" "+how, func(t *testing.T) {
 				w := &dataWatch{cfg: &config.Config{DataDir: t.TempDir()}, seen: map[string]os.FileInfo{}}
 				dir := filepath.Join(w.cfg.DataDir, store)
-				if err := os.CopyFS(dir, content); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, os.CopyFS(dir, content))
 				// The other stores have never existed, so they have lost nothing.
 				for range 2 {
-					if err := w.checkStores(groups); err != nil {
-						t.Fatal(err)
-					}
+					testkit.NoError(t, w.checkStores(groups))
 				}
-				if err := loseData(dir); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, loseData(dir))
 				isHarmless := store == "bodies/1" && how == "emptied"
 				if err := w.checkStores(groups); (err == nil) != isHarmless {
 					t.Errorf("the check returns %v", err)

@@ -6,23 +6,20 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 )
 
 func TestOutboundConfig(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(file, []byte("se cret\r\nrest"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(file, []byte("se cret\r\nrest"), 0o600))
 	cfg := config.Default()
 	cfg.Outbound.LoopbackOnly, cfg.Outbound.Smarthost = true, "relay:587"
 	cfg.Outbound.SmarthostUser = "u"
 	cfg.Outbound.SmarthostPasswordFile = file
 	got, err := outboundConfig(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	want := smtpclient.Relay{Host: "relay:587", TLS: "starttls", User: "u", Password: "se cret"}
 	if relay, err := loadSmarthost(cfg.Outbound); err != nil || relay != want {
 		t.Errorf("got %v, %v; want %v", relay, err, want)

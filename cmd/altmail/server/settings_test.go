@@ -8,20 +8,17 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 )
 
 // Node.cfg lacks the cluster's settings, so a shared one that is read there would never change.
 func TestSharedSettingsAreNotReadFromTheFile(t *testing.T) {
 	files, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, m := range regexp.MustCompile(`\bn\.cfg\.(\w+)(?:\.(\w+))?`).FindAllStringSubmatch(string(text), -1) {
 			outer, ok := reflect.TypeFor[config.Config]().FieldByName(m[1])
 			key := outer.Tag.Get("toml")

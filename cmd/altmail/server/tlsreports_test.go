@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore/commit"
@@ -13,45 +14,39 @@ import (
 )
 
 func TestReportIsSignedAndQueuedOnce(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	s, ctx := storetest.New(t), t.Context()
 	n := &Node{ctx: ctx, mailAPI: mailAPI{lookup: s.Lookup, commit: s.Commit}}
 	n.sender.runner, n.sender.keys = queue.New(queue.Config{}), sign.NewKeys(s.Lookup)
-	must(s.Commit.SetPostmaster(ctx, s.AddAccount("anna@example.org", "secret")))
+	testkit.NoError(t, s.Commit.SetPostmaster(ctx, s.AddAccount("anna@example.org", "secret")))
 	from, err := n.reportFrom()
-	must(err)
+	testkit.NoError(t, err)
 	op, raw := commit.NewOp(), []byte("From: <"+from+">\r\nTLS-Required: No\r\n\r\nReport.\r\n")
 	if n.sendReport(ctx, op, from, "tls@example.net", raw) == nil {
 		t.Fatal("a report was queued without a signature")
 	}
 
 	pair, err := sign.NewPair(time.Now())
-	must(err)
-	must(s.Commit.ChangeDomainKeys(ctx, "example.org", func([]byte) ([]byte, error) {
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.Commit.ChangeDomainKeys(ctx, "example.org", func([]byte) ([]byte, error) {
 		keys := &sign.KeySet{Next: pair}
 		keys.Activate(time.Now())
 		return keys.Encode()
 	}))
-	must(n.sendReport(ctx, op, from, "tls@example.net", raw))
+	testkit.NoError(t, n.sendReport(ctx, op, from, "tls@example.net", raw))
 	s.Advance(22 * time.Hour)
-	must(n.sendReport(ctx, op, from, "tls@example.net", raw))
+	testkit.NoError(t, n.sendReport(ctx, op, from, "tls@example.net", raw))
 
 	var entries []*lookup.Entry
-	must(s.Lookup.Queue(ctx, lookup.QueueFilter{}, func(e *lookup.Entry) error { entries = append(entries, e); return nil }))
+	testkit.NoError(t, s.Lookup.Queue(ctx, lookup.QueueFilter{}, func(e *lookup.Entry) error { entries = append(entries, e); return nil }))
 	if len(entries) != 1 {
 		t.Fatalf("%d entries, want 1", len(entries))
 	}
 	e := entries[0]
 	body, err := e.Open(ctx)
-	must(err)
+	testkit.NoError(t, err)
 	text, err := body.AppendRange(nil, 0, e.Size)
-	must(err)
-	must(body.Close())
+	testkit.NoError(t, err)
+	testkit.NoError(t, body.Close())
 	if e.From != "" || !e.Report || !e.TLSOptional || !bytes.HasPrefix(text, []byte("DKIM-Signature:")) || !bytes.HasSuffix(text, raw) {
 		t.Errorf("%+v\n%s", e.Envelope, text)
 	}

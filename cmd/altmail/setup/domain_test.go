@@ -5,13 +5,14 @@ import (
 	"net"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 func TestNewClusterNeedsUnusedDomain(t *testing.T) {
 	node, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testkit.NoError(t, err)
 	defer node.Close()
 	server, _ := startResolver(t, `
 here.example MX 10 mail.here.example.
@@ -44,6 +45,6 @@ web.example A 192.0.2.3
 			t.Errorf("%s: %v, want exit code %d", domain, err, want)
 		}
 		s.AcceptRisk = []string{riskBounceMail}
-		must(t, s.checkDomainUnused(t.Context(), cfg))
+		testkit.NoError(t, s.checkDomainUnused(t.Context(), cfg))
 	}
 }

@@ -17,23 +17,17 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func startResolver(t *testing.T, zone string) (*dnstest.Server, *dns.Resolver) {
 	server := dnstest.Start(t, zone)
 	r, err := dns.New(server.Addr)
-	must(t, err)
+	testkit.NoError(t, err)
 	return server, r
 }
 
@@ -69,7 +63,7 @@ func TestQuestionsAreRepeated(t *testing.T) {
 	s.cfg.Name, s.cfg.DataDir, s.cfg.Hostname, s.cfg.Cluster.Advertise = "n", "/d", "n.example.net", "n:1"
 	s.cfg.Web.Plain = []string{":80"}
 	c, err := s.planProvider()
-	must(t, err)
+	testkit.NoError(t, err)
 	if c.Provider.Domain != "xn--rksmrgs-5wao1o.se" || c.Provider.Contact != "op@example.org" || c.ACME.Directory != config.LetsEncrypt {
 		t.Errorf("%+v %+v", c.Provider, c.ACME)
 	}
@@ -101,7 +95,7 @@ func TestChoosePublicAddrs(t *testing.T) {
 		{"new.example.net", "100.64.0.1", "[100.64.0.1]"},
 	} {
 		local, err := (&config.Config{Addresses: strings.Fields(c[1])}).PublicAddrs()
-		must(t, err)
+		testkit.NoError(t, err)
 		if got := fmt.Sprint(choosePublicAddrs(t.Context(), resolver, c[0], local)); got != c[2] {
 			t.Errorf("%q: got %s", c, got)
 		}
@@ -119,7 +113,7 @@ mx.example.org A 127.0.0.1
 1.2.0.192.bl.spamcop.net A 127.255.255.254
 `
 	mx, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testkit.NoError(t, err)
 	defer mx.Close()
 	go func() {
 		for c, err := mx.Accept(); err == nil; c, err = mx.Accept() {
@@ -134,7 +128,7 @@ mx.example.org A 127.0.0.1
 	}))
 	defer authority.Close()
 	roots := filepath.Join(t.TempDir(), "ca.pem")
-	must(t, os.WriteFile(roots, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: authority.Certificate().Raw}), 0o600))
+	testkit.NoError(t, os.WriteFile(roots, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: authority.Certificate().Raw}), 0o600))
 	for want, spoil := range map[string]func(*checker, *dnstest.Server){
 		"":                      func(*checker, *dnstest.Server) {},
 		"validates DNSSEC":      func(_ *checker, s *dnstest.Server) { s.Secure(".", false) },

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -262,9 +263,7 @@ func TestPeerWithoutCodes(t *testing.T) {
 func (w *world) storeFormerRecord() {
 	const record = `{"contact":"op@example.org","lines":{"8535ef8b4ffcc1fc6ab9999c":{"text":"a 1","began":60,"begins":1}},` +
 		`"outbox":{"id":"id","date":180,"subject":"left","body":"x"},"mailed":[1]}`
-	if err := commit.SetRecord(w.t.Context(), w.configs[0].Commit, "alerts", json.RawMessage(record)); err != nil {
-		w.t.Fatal(err)
-	}
+	testkit.NoError(w.t, commit.SetRecord(w.t.Context(), w.configs[0].Commit, "alerts", json.RawMessage(record)))
 }
 
 func (w *world) expectFormerLines(want int) {
@@ -342,9 +341,7 @@ func TestAnotherNodeTakesOver(t *testing.T) {
 		w.status.Conditions = []condition.Condition{c.broken.WithNode("n0")}
 		for range 40 {
 			w.now = w.now.Add(Tick)
-			if err := w.nodes[1].step(t.Context(), w.now); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, w.nodes[1].step(t.Context(), w.now))
 		}
 		w.expect(c.want...)
 	}
@@ -354,9 +351,7 @@ func TestDamagedRecordStopsNoAlert(t *testing.T) {
 	for _, name := range []string{recordName, formerRecordName} {
 		for isStuck, want := range map[bool]string{false: "Problem: a", true: "direct Problem"} {
 			w := newWorld(t)
-			if err := commit.SetRecord(t.Context(), w.configs[0].Commit, name, "damaged"); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, commit.SetRecord(t.Context(), w.configs[0].Commit, name, "damaged"))
 			w.status.Stuck = isStuck
 			w.pass(5*time.Minute, "a")
 			w.expect(want)

@@ -25,7 +25,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/job"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
@@ -63,7 +63,7 @@ func newWorld(t *testing.T, plain bool) *world {
 	var listeners [2]net.Listener
 	for i := range listeners {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		w.check(err)
+		testkit.NoError(t, err)
 		listeners[i], w.ports[i] = l, l.Addr().(*net.TCPAddr).Port
 	}
 	w.ca = acmetest.Start(t, w.dns.Addr, w.ports[0], w.ports[1])
@@ -96,7 +96,7 @@ func newWorld(t *testing.T, plain bool) *world {
 		},
 		Dial: new(net.Dialer).DialContext, Roots: func() (*x509.CertPool, error) { return roots, nil },
 	})
-	w.check(err)
+	testkit.NoError(t, err)
 	server := web.New(web.Config{Provider: func() domain.Provider { return domain.Provider{} }, TLS: &tls.Config{}, Challenges: w.Manager, Log: log})
 	var wg sync.WaitGroup
 	if plain {
@@ -109,17 +109,10 @@ func newWorld(t *testing.T, plain bool) *world {
 	orders := job.Job{Step: w.Step, Reset: w.StopOrders, Wake: w.Wakeups(), Gap: 100 * time.Millisecond}
 	wg.Go(func() { <-runner.Start(t.Context(), orders) })
 	t.Cleanup(func() {
-		w.check(server.Shutdown(context.Background()))
+		testkit.NoError(t, server.Shutdown(context.Background()))
 		wg.Wait()
 	})
 	return w
-}
-
-func (w *world) check(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
 }
 
 func (w *world) publish(names ...string) {
@@ -165,7 +158,7 @@ func (w *world) awaitValid(names ...string) {
 func (w *world) listKeys() [][sha256.Size]byte {
 	w.Helper()
 	c, err := w.DescribeForDNS(w.Context())
-	w.check(err)
+	testkit.NoError(w, err)
 	return c.Keys
 }
 
@@ -174,15 +167,15 @@ func digestKey(c *tls.Certificate) [sha256.Size]byte {
 }
 
 func TestFromSetupToAnotherAuthority(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, true)
 	for _, domain := range []string{"good.example", "silent.example", "elsewhere.example", "blocked.example"} {
 		w.stack.AddAccount("anna@"+domain, "secret")
 	}
 	forDNS, err := w.DescribeForDNS(t.Context())
-	w.check(err)
+	testkit.NoError(t, err)
 	standIn, err := w.MakeStandIn(ownNames)
-	w.check(err)
+	testkit.NoError(t, err)
 	if len(forDNS.Keys) != 1 || forDNS.Keys[0] != digestKey(standIn) || !slices.Equal(forDNS.Issuers, []string{"ca.example"}) {
 		t.Fatalf("before any order: %+v", forDNS)
 	}
@@ -199,7 +192,7 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 		t.Errorf("before publication: %d orders, warnings %q", n, w.ListWarnings())
 	}
 
-	w.check(w.ca.DB.AddBlockedDomain("blocked.example"))
+	testkit.NoError(t, w.ca.DB.AddBlockedDomain("blocked.example"))
 	w.dns.Remove(mailHost)
 	w.publish(append(ownNames, "mta-sts.blocked.example")...)
 	w.dns.Add("mta-sts.good.example CNAME " + mailHost)
@@ -216,11 +209,11 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 
 	// A new leader asks the authority, which wants an early renewal.
 	before, err := w.readName(mailHost)
-	w.check(err)
-	w.check(w.ca.DB.SetARIResponse(w.FindCertificate(mailHost).Leaf.SerialNumber, `{"suggestedWindow":{"start":"2020-01-01T00:00:00Z","end":"2020-01-02T00:00:00Z"}}`))
+	testkit.NoError(t, err)
+	testkit.NoError(t, w.ca.DB.SetARIResponse(w.FindCertificate(mailHost).Leaf.SerialNumber, `{"suggestedWindow":{"start":"2020-01-01T00:00:00Z","end":"2020-01-02T00:00:00Z"}}`))
 	w.directory.Store("")
 	w.await("no orders", func() bool { return w.FindCertificate(mailHost) != nil && len(w.ListWarnings()) == 0 })
-	w.check(w.changeState(t.Context(), func(st *state) { _, st.AccountKey, err = generateKeys() }))
+	testkit.NoError(t, w.changeState(t.Context(), func(st *state) { _, st.AccountKey, err = generateKeys() }))
 	w.directory.Store(w.ca.Directory)
 	w.await("an early renewal", func() bool {
 		r, err := w.readName(mailHost)
@@ -236,10 +229,10 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 
 	w.ca.Refuse("3600")
 	_, err = w.Renew(t.Context(), mailHost)
-	w.check(err)
+	testkit.NoError(t, err)
 	w.awaitProblem(mailHost, "come back later")
 	r, err := w.readName(mailHost)
-	w.check(err)
+	testkit.NoError(t, err)
 	if r.Failure.RetryAt.Sub(r.Current.Obtained) < time.Hour || w.FindCertificate(mailHost) == nil {
 		t.Errorf("after a rate limit: %+v", r.Failure)
 	}
@@ -255,10 +248,10 @@ func TestFromSetupToAnotherAuthority(t *testing.T) {
 }
 
 func TestExtraHostsFailAlone(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	const good, absent, refused = "imap.example.org", "pop.example.net", "smtp.blocked.example"
 	w := newWorld(t, true)
-	w.check(w.ca.DB.AddBlockedDomain("blocked.example"))
+	testkit.NoError(t, w.ca.DB.AddBlockedDomain("blocked.example"))
 	w.extra.Store([]string{good, absent, refused, mailHost})
 	w.publish(slices.Concat(ownNames, []string{good, refused})...)
 	w.running.Store(true)
@@ -266,7 +259,7 @@ func TestExtraHostsFailAlone(t *testing.T) {
 	w.awaitProblem(absent, "DNS has no address")
 	w.await("repeated refusals", func() bool {
 		_, err := w.Renew(t.Context(), refused)
-		w.check(err)
+		testkit.NoError(t, err)
 		r, err := w.readName(refused)
 		return err == nil && r.Failure.Count > warnAfter
 	})
@@ -280,7 +273,7 @@ func TestExtraHostsFailAlone(t *testing.T) {
 	old := w.FindCertificate(mailHost)
 	for _, name := range []string{good, mailHost} {
 		_, err := w.Renew(t.Context(), name)
-		w.check(err)
+		testkit.NoError(t, err)
 	}
 	w.awaitProblem(good, "DNS has no address")
 	w.await("a renewal", func() bool { return !w.FindCertificate(mailHost).Leaf.Equal(old.Leaf) })
@@ -298,7 +291,7 @@ func TestExtraHostsFailAlone(t *testing.T) {
 }
 
 func TestFallbackAndTheft(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, false)
 	w.publish(ownNames...)
 	w.running.Store(true)
@@ -306,9 +299,9 @@ func TestFallbackAndTheft(t *testing.T) {
 	w.awaitValid(ownNames...)
 	old := w.FindCertificate(mailHost)
 	before, err := w.readState()
-	w.check(err)
+	testkit.NoError(t, err)
 	oldAccount, err := parseKey(before.AccountKey)
-	w.check(err)
+	testkit.NoError(t, err)
 	w.dns.Add(fmt.Sprintf("_25._tcp.%s TLSA 3 1 1 %x", mailHost, digestKey(old)))
 
 	w.stolen.Store(uint32(w.stack.Ring.CurrentRoot()))
@@ -316,7 +309,7 @@ func TestFallbackAndTheft(t *testing.T) {
 		t.Error("a new key is sealed under the stolen root key")
 	}
 	epoch, err := w.stack.Ring.NewRoot()
-	w.check(errors.Join(err, w.stack.Ring.UseRoot(epoch)))
+	testkit.NoError(t, errors.Join(err, w.stack.Ring.UseRoot(epoch)))
 	w.await("the end of the old account", func() bool {
 		a, err := w.ca.DB.GetAccountByKey(oldAccount.signer.Public())
 		return err == nil && a.Status == wire.StatusDeactivated
@@ -324,7 +317,7 @@ func TestFallbackAndTheft(t *testing.T) {
 	w.awaitProblem(mailHost, "waits for its TLSA record")
 	// The old certificate belongs to the old account, so this order cannot name it.
 	_, err = w.Renew(t.Context(), mailHost)
-	w.check(err)
+	testkit.NoError(t, err)
 	w.await("a renewal", func() bool { return !w.FindCertificate(mailHost).Leaf.Equal(old.Leaf) })
 	keys, renewed := w.listKeys(), w.FindCertificate(mailHost)
 	if len(keys) != 2 || keys[0] != digestKey(old) || digestKey(renewed) != keys[0] || !strings.Contains(w.ListWarnings()[0].Text, "publish the TLSA") {
@@ -353,7 +346,7 @@ func TestFallbackAndTheft(t *testing.T) {
 // Let's Encrypt issues five certificates for a name in a week, so a failed download must not
 // lead to a new order.
 func TestOrderOutlastsAnOutage(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, true)
 	w.publish(mailHost)
 	w.ca.Intercept(func(reply http.ResponseWriter, r *http.Request) bool {
@@ -382,19 +375,19 @@ func TestOrderOutlastsAnOutage(t *testing.T) {
 
 // A backup from before a theft has an account that was deactivated since, and a revoked key.
 func TestRestoreOfStolenKeys(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, true)
 	w.publish(mailHost)
 	w.running.Store(true)
 	w.awaitValid(mailHost)
 	old := w.FindCertificate(mailHost)
 	st, err := w.readState()
-	w.check(err)
-	w.check((&leader{Manager: w.Manager, ctx: t.Context()}).closeAccount(w.ca.Directory, st.AccountKey))
+	testkit.NoError(t, err)
+	testkit.NoError(t, (&leader{Manager: w.Manager, ctx: t.Context()}).closeAccount(w.ca.Directory, st.AccountKey))
 	w.await("a certificate with a new key", func() bool {
 		if st, err := w.readState(); err != nil || st.SwitchAt.IsZero() {
 			_, err = w.Renew(t.Context(), mailHost)
-			w.check(err)
+			testkit.NoError(t, err)
 		}
 		return digestKey(w.FindCertificate(mailHost)) != digestKey(old)
 	})
@@ -432,9 +425,7 @@ func TestRecordBytes(t *testing.T) {
 func FuzzParseChain(f *testing.F) {
 	now := time.Unix(1800000000, 0)
 	c, err := pki.SelfSigned([]string{mailHost}, now)
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	key, text := digestKey(c), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Leaf.Raw})
 	f.Add(text, mailHost)
 	f.Add(text, "other.example")
@@ -451,10 +442,10 @@ func FuzzParseChain(f *testing.F) {
 }
 
 func TestOwnedDomainGetsNoCertificate(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	w := newWorld(t, true)
 	owner := w.stack.AddAccount("anna@good.example", "secret")
-	w.check(w.stack.Commit.ChangeDomainSettings(t.Context(), "own.example", func(s *lookup.DomainSettings) error {
+	testkit.NoError(t, w.stack.Commit.ChangeDomainSettings(t.Context(), "own.example", func(s *lookup.DomainSettings) error {
 		*s = lookup.DomainSettings{Owner: owner, Name: "own.example"}
 		return nil
 	}))

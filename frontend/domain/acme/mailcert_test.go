@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -23,18 +24,13 @@ func TestCertificateRenewed(t *testing.T) {
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	write := func(path, kind string, der []byte) {
-		if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600))
 	}
 	issue := func() (cert, key []byte) {
 		c, err := pki.SelfSigned([]string{"mx.here.example"}, time.Now())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if key, err = x509.MarshalPKCS8PrivateKey(c.PrivateKey); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
+		key, err = x509.MarshalPKCS8PrivateKey(c.PrivateKey)
+		testkit.NoError(t, err)
 		return c.Certificate[0], key
 	}
 	synctest.Test(t, func(t *testing.T) {
@@ -45,9 +41,7 @@ func TestCertificateRenewed(t *testing.T) {
 			pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 			return &pair, err
 		}, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		hup := job.NewSignal()
 		new(job.Runner).Start(t.Context(), job.Job{Step: job.NewStep(c.Reload), Every: time.Minute, Wake: hup})
 		want := func(when string, der []byte) {
@@ -82,9 +76,7 @@ func TestSessionOfFormerCertificate(t *testing.T) {
 		c, err := NewMailCert(func() (*tls.Certificate, error) {
 			return pki.SelfSigned([]string{"mx.here.example"}, time.Now())
 		}, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		server := c.TLSConfig()
 		client := &tls.Config{
 			InsecureSkipVerify: true, //nolint:gosec // as in shown
@@ -95,9 +87,7 @@ func TestSessionOfFormerCertificate(t *testing.T) {
 			t.Errorf("%s: no session is taken up", tls.VersionName(version))
 		}
 		next, err := c.load()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c.own.Store(next)
 		if !talk(t, server, client).PeerCertificates[0].Equal(c.FindLeaf("")) {
 			t.Errorf("%s: client and server differ about the certificate", tls.VersionName(version))
@@ -112,9 +102,7 @@ func TestSelfSignedStays(t *testing.T) {
 	defer ring.Close()
 	for _, name := range []string{"mx.here.example", "192.0.2.1", "[192.0.2.2]"} {
 		first, err := LoadSelfSigned(ring, []string{name})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if again, err := LoadSelfSigned(ring, []string{name}); err != nil || !again.Leaf.Equal(first.Leaf) {
 			t.Errorf("%s: another certificate at the next look, %v", name, err)
 		}
@@ -143,9 +131,7 @@ func talk(t *testing.T, server, client *tls.Config) tls.ConnectionState {
 	if _, err := c.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, <-done)
 	return c.ConnectionState()
 }
 
@@ -153,9 +139,7 @@ func talk(t *testing.T, server, client *tls.Config) tls.ConnectionState {
 func newRing(t *testing.T) *keyring.Ring {
 	t.Helper()
 	ring, err := keyring.Create(filepath.Join(t.TempDir(), "keyring"), keyring.KeySource{1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return ring
 }
 
@@ -165,9 +149,7 @@ func TestSessionOfOneName(t *testing.T) {
 	issue := func() (*tls.Certificate, error) { return pki.SelfSigned([]string{"here.example"}, time.Now()) }
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		c, err := NewMailCert(issue, slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var shared *tls.Certificate
 		c.Choose = func(name string, own *tls.Certificate) *tls.Certificate {
 			if name == "mail.here.example" {
@@ -179,9 +161,8 @@ func TestSessionOfOneName(t *testing.T) {
 		//nolint:gosec // as in shown
 		client := &tls.Config{InsecureSkipVerify: true, ServerName: "mail.here.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
 		for range 2 {
-			if shared, err = issue(); err != nil {
-				t.Fatal(err)
-			}
+			shared, err = issue()
+			testkit.NoError(t, err)
 			if got := talk(t, server, client).PeerCertificates[0]; !got.Equal(shared.Leaf) || !got.Equal(c.FindLeaf(client.ServerName)) {
 				t.Errorf("%s: client and server differ about the certificate", tls.VersionName(version))
 			}

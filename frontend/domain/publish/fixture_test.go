@@ -15,6 +15,7 @@ import (
 	wire "github.com/miekg/dns"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain"
@@ -193,21 +194,21 @@ func newWorld(t *testing.T) *world {
 		},
 	})
 	domains.Publisher = w.Publisher
-	w.must(domains.AddDomain(t.Context(), provider))
+	testkit.Must(domains.AddDomain(t.Context(), provider))
 	for _, id := range []string{"1", "2", "3"} {
 		addrs := []netip.Addr{netip.MustParseAddr("192.0.2." + id)}
 		w.members = append(w.members, domain.Member{ID: id, Node: zone.Node{Name: "n" + id, Host: "n" + id + "." + provider, Addresses: addrs}})
 		w.setState(id, failover.Healthy)
 	}
 	w.addRecords("@ SOA ns postmaster 1 1 1 1 900", "@ NS ns", "ns A 127.0.0.1")
-	w.must(w.Enable(t.Context(), Request{Primary: w.startPrimary(), KeyFile: keyFile}))
-	w.must(nil, w.stepAddresses())
+	testkit.Must(w.Enable(t.Context(), Request{Primary: w.startPrimary(), KeyFile: keyFile}))
+	testkit.NoError(t, w.stepAddresses())
 	return w
 }
 
 func (w *world) startPrimary() (addr string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	w.must(nil, err)
+	testkit.NoError(w.t, err)
 	server := &wire.Server{
 		Listener:      l,
 		Handler:       &w.primary,
@@ -217,17 +218,10 @@ func (w *world) startPrimary() (addr string) {
 	done := make(chan error, 1)
 	go func() { done <- server.ActivateAndServe() }()
 	w.t.Cleanup(func() {
-		w.must(nil, server.Shutdown())
-		w.must(nil, <-done)
+		testkit.NoError(w.t, server.Shutdown())
+		testkit.NoError(w.t, <-done)
 	})
 	return l.Addr().String()
-}
-
-func (w *world) must(_ any, err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
 }
 
 func (w *world) setState(id string, s failover.State) {
@@ -236,7 +230,7 @@ func (w *world) setState(id string, s failover.State) {
 
 func (w *world) parseRecord(line string) wire.RR {
 	rr, err := wire.NewRR("$ORIGIN " + provider + ".\n$TTL 60\n" + line)
-	w.must(nil, err)
+	testkit.NoError(w.t, err)
 	return rr
 }
 
@@ -268,14 +262,14 @@ var oldFault = fault{since: time.Unix(1, 0)}
 
 // stepAddresses and stepKeys make one comparison, each time as a new leader.
 func (w *world) stepAddresses() error {
-	w.must((&domain.Monitor{Service: w.cfg.Domains}).RecordMembers(w.t.Context()))
+	testkit.Must((&domain.Monitor{Service: w.cfg.Domains}).RecordMembers(w.t.Context()))
 	_, err := (&AddressWriter{Publisher: w.Publisher, failure: oldFault}).Step(w.t.Context())
 	return err
 }
 
 func (w *world) stepKeys() {
 	w.t.Helper()
-	w.must((&KeyWriter{Publisher: w.Publisher, failure: oldFault, lag: oldFault}).Step(w.t.Context()))
+	testkit.Must((&KeyWriter{Publisher: w.Publisher, failure: oldFault, lag: oldFault}).Step(w.t.Context()))
 }
 
 // expectSet requires that the sorted values of a set at the primary begin as given.
@@ -305,7 +299,7 @@ func (w *world) expectHosts(hosts ...string) {
 func (w *world) expectConditions(want ...string) {
 	w.t.Helper()
 	status, err := w.ReadStatus(w.t.Context())
-	w.must(nil, err)
+	testkit.NoError(w.t, err)
 	var got []string
 	for _, c := range status.Conditions {
 		got = append(got, string(c.Code))

@@ -11,6 +11,7 @@ import (
 	wire "github.com/miekg/dns"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/domain/failover"
 	"altmail.se/altmail/frontend/domain/zone"
@@ -22,13 +23,13 @@ func TestAddresses(t *testing.T) {
 	w.expectSet("_altmail-test."+mailHost, wire.TypeTXT)
 	w.addRecords("mail A 192.0.2.9")
 	w.setState("2", failover.Blocked)
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("1", "3", "9")
 	w.expectConditions("dns_node_out", "mail_port_unreachable")
 
 	w.transferZone()
 	result, err := w.cfg.Domains.CheckRecords(t.Context(), provider)
-	w.must(nil, err)
+	testkit.NoError(t, err)
 	findings := slices.DeleteFunc(result.Findings, func(f zone.Finding) bool { return f.Name != mailHost })
 	if len(findings) != 1 || !strings.Contains(findings[0].Problem, "192.0.2.9") {
 		t.Errorf("the check should name only the foreign address: %v", findings)
@@ -37,12 +38,12 @@ func TestAddresses(t *testing.T) {
 	w.setState("2", failover.Healthy)
 	w.members[2].Addresses = []netip.Addr{netip.MustParseAddr("192.0.2.4")}
 	w.members[0].Addresses = nil
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("1", "2", "4", "9")
 	w.expectConditions("dns_addresses_unknown")
 
 	w.members = w.members[1:]
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("2", "4", "9")
 	w.expectConditions()
 	w.report.Outdated = map[string]bool{"1": true}
@@ -54,13 +55,13 @@ func TestLastIPv4AddressStays(t *testing.T) {
 	w.members[0].Addresses = append(w.members[0].Addresses, netip.MustParseAddr("2001:db8::1"))
 	w.members[1].Addresses = []netip.Addr{netip.MustParseAddr("2001:db8::2")}
 	w.members[2].Addresses = []netip.Addr{netip.MustParseAddr("2001:db8::3")}
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.setState("1", failover.Silent)
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("1")
 
 	w.members = w.members[1:] // its address may now be a stranger's
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts()
 }
 
@@ -73,7 +74,7 @@ func TestNothingNewWritesNothing(t *testing.T) {
 	updates := w.countUpdates()
 	before, _ := w.store.Solo(cluster.Directory).Counts()
 	w.now = w.now.Add(time.Minute)
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.stepKeys()
 	after, _ := w.store.Solo(cluster.Directory).Counts()
 	if w.countUpdates() != updates || after != before {
@@ -103,7 +104,7 @@ func TestLeaderMissesPrimary(t *testing.T) {
 
 	w.others = []cluster.NodeID{{2}, {3}}
 	w.missedDials = 0
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("2", "3")
 	if w.missedDials >= 5 {
 		t.Error("each message waited for the leader's own connection")
@@ -113,7 +114,7 @@ func TestLeaderMissesPrimary(t *testing.T) {
 
 	w.isCutOff = false
 	w.others = nil
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.incarnation = "restored"
 	_, err = w.serveRelay(t.Context(), cluster.NodeID{2}, nil)
 	w.expectError(err, "paused")
@@ -140,7 +141,7 @@ func TestMisbehavingPrimary(t *testing.T) {
 	w.primary.setQuirks(quirks{})
 	_, err := w.Enable(t.Context(), Request{KeyFile: strings.Replace(keyFile, "MDEy", "AAAA", 1)})
 	w.expectError(err, "reply is invalid")
-	w.must(nil, w.stepAddresses())
+	testkit.NoError(t, w.stepAddresses())
 	w.expectConditions("dns_node_out")
 	w.addRecords("mail CNAME www")
 	w.expectError(w.stepAddresses(), "is a CNAME")
@@ -155,14 +156,14 @@ func TestPause(t *testing.T) {
 		change()
 		w.setState("2", failover.Silent)
 		updates := w.countUpdates()
-		w.must(nil, w.stepAddresses())
+		testkit.NoError(t, w.stepAddresses())
 		w.stepKeys()
 		if w.countUpdates() != updates {
 			t.Fatal("a paused cluster has written")
 		}
 		w.expectConditions("dns_updates_paused")
-		w.must(w.Enable(t.Context(), Request{}))
-		w.must(nil, w.stepAddresses())
+		testkit.Must(w.Enable(t.Context(), Request{}))
+		testkit.NoError(t, w.stepAddresses())
 		w.expectSet(w.provider.MailHost, wire.TypeA, "192.0.2.1", "192.0.2.3")
 	}
 }
@@ -171,7 +172,7 @@ func TestStolenKeyStaysRefused(t *testing.T) {
 	w := newWorld(t)
 	w.theft = 1
 	w.expectConditions("dns_key_stolen")
-	w.must(w.Disable(t.Context()))
+	testkit.Must(w.Disable(t.Context()))
 	if st, err := w.readState(); err != nil || st.Key.Secret != nil {
 		t.Errorf("the key is still stored: %v", err)
 	}
@@ -197,7 +198,7 @@ func TestNewKeysWait(t *testing.T) {
 	}
 	expectPending(false)
 	w.certificates.Keys = [][32]byte{key}
-	w.must(nil, rotate())
+	testkit.NoError(t, rotate())
 	w.stepKeys()
 	w.expectSet(next, wire.TypeTXT, `"v=DKIM1; k=rsa`)
 	_, id := w.provider.FormatPolicy()
@@ -216,7 +217,7 @@ func TestNewKeysWait(t *testing.T) {
 	expectPending(false)
 	w.expectError(rotate(), "older answers")
 	w.now = w.now.Add(time.Second)
-	w.must(nil, rotate())
+	testkit.NoError(t, rotate())
 	w.stepKeys()
 	w.expectSet(strings.Replace(next, "k2-", "k1-", 1), wire.TypeTXT, `"v=DKIM1; k=rsa`)
 }
@@ -245,9 +246,7 @@ func TestRecordBytes(t *testing.T) {
 		`"own_tlsa":["03"],"addresses":{"failure":"f","published":{"n":true},"unreached":["n"],"reachable":{"192.0.2.1":true}},` +
 		`"keys":{"failure":"f","lag":"l","usable":{"c8687a08aa5d6ed2044328fa":"2026-01-02T03:04:05Z"}}}`
 	var st state
-	if err := json.Unmarshal([]byte(golden), &st); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, json.Unmarshal([]byte(golden), &st))
 	got, err := json.Marshal(st)
 	if err != nil || string(got) != golden || st.Keys.Usable[hashKey("a", "b")].IsZero() {
 		t.Errorf("%s, %s, %v", got, hashKey("a", "b"), err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
@@ -42,9 +43,7 @@ func formatZones(c *Cluster) (text string) {
 
 func newClient(t testing.TB, s *dnstest.Server) Client {
 	resolver, err := dns.New(s.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return Client{resolver, func(a netip.Addr) bool { return !a.IsLoopback() }}
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -23,9 +24,7 @@ func TestServersLoadZones(t *testing.T) {
 		for _, r := range slices.Concat(z.Head, z.Records) {
 			text += r.String() + "\n"
 		}
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 		for _, args := range [][]string{{"named-checkzone", "-i", "local", z.Domain, file}, {"/usr/sbin/nsd-checkzone", z.Domain, file}, {"kzonecheck", "-o", z.Domain, file}} {
 			if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
 				t.Errorf("%s: %v\n%s\n%s", args[0], err, out, text)

@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestIdleMemory: what a connection that waits holds, after a session of a few
@@ -21,15 +23,11 @@ func TestIdleMemory(t *testing.T) {
 	}{{"fresh", 0, 0, 3}, {"short", 1 << 10, 4 << 10, 9}, {"long", 100 << 10, 1 << 20, 40}} {
 		var wire bytes.Buffer
 		w, err := flate.NewWriter(&wire, 6)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := w.Write(text(c.received, 1)); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Flush(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Flush())
 		said := text(c.sent, 2)
 		var all []*Conn
 		before := heap()
@@ -45,16 +43,12 @@ func TestIdleMemory(t *testing.T) {
 			room := make([]byte, 4096)
 			for n := 0; n < c.received; {
 				m, err := y.Read(room)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				n += m
 			}
 			// It waits, and is interrupted.
 			y.Conn = b
-			if err := y.SetReadDeadline(time.Unix(1, 0)); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, y.SetReadDeadline(time.Unix(1, 0)))
 			if _, err := y.Read(room); !errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Fatal(err)
 			}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func pair(t *testing.T) (a, b net.Conn) {
@@ -98,15 +100,11 @@ func TestDeadline(t *testing.T) {
 		var got []byte
 		room := make([]byte, 40)
 		for i := 0; i < len(all); i += 25 {
-			if err := y.SetReadDeadline(time.Unix(1, 0)); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, y.SetReadDeadline(time.Unix(1, 0)))
 			if _, err := y.Read(room); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 				t.Fatal(err)
 			}
-			if err := y.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, y.SetReadDeadline(time.Now().Add(10*time.Second)))
 			done := make(chan error, 1)
 			go func() {
 				_, err := a.Write(all[i:min(i+25, len(all))])
@@ -119,13 +117,9 @@ func TestDeadline(t *testing.T) {
 				if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) {
 					break
 				}
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 			}
-			if err := <-done; err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, <-done)
 		}
 		if !bytes.Equal(got, s.plain) {
 			t.Fatalf("%s: %d octets, want %d", s.name, len(got), len(s.plain))
@@ -174,9 +168,7 @@ func TestRest(t *testing.T) {
 	if !held() {
 		t.Fatal("given away in the middle of a response")
 	}
-	if err := x.SetReadDeadline(time.Unix(1, 0)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, x.SetReadDeadline(time.Unix(1, 0)))
 	if _, err := x.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatal(err)
 	}
@@ -192,12 +184,8 @@ func TestRest(t *testing.T) {
 	if held() {
 		t.Fatal("held by a connection in IDLE")
 	}
-	if err := a.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, a.Close())
+	testkit.NoError(t, <-done)
 }
 
 // TestBrokenWrite: after a piece that did not get through there is no going
@@ -205,9 +193,7 @@ func TestRest(t *testing.T) {
 func TestBrokenWrite(t *testing.T) {
 	a, b := pair(t)
 	x := NewConn(a)
-	if err := b.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, b.Close())
 	if _, err := x.Write([]byte("a")); err == nil {
 		t.Fatal("written")
 	}

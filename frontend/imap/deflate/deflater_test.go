@@ -8,6 +8,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func noise(n int, seed uint64) []byte {
@@ -45,9 +47,7 @@ func TestDeflater(t *testing.T) {
 			}
 			p = bytes.Clone(p)
 			b, err := d.Deflate(p)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if most := len(p) + 30 + len(p)/1000; len(b) > most {
 				t.Fatalf("%d octets became %d", len(p), len(b))
 			}
@@ -88,9 +88,7 @@ func TestRatio(t *testing.T) {
 	}
 	d = Deflater{}
 	first, err := d.Deflate(response(1))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	one := len(first)
 	d.Rest()
 	second, err := d.Deflate(response(2))
@@ -112,9 +110,7 @@ func BenchmarkDeflate(b *testing.B) {
 			n := 0
 			for b.Loop() {
 				out, err := d.Deflate(p)
-				if err != nil {
-					b.Fatal(err)
-				}
+				testkit.NoError(b, err)
 				n = len(out)
 				if len(p) < 100 {
 					d.Rest()

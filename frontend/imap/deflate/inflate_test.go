@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pump decodes all of src with room for at most size bytes at a time.
@@ -45,17 +45,13 @@ type stream struct {
 func zlibStreams(t testing.TB) (out []stream) {
 	t.Helper()
 	text, err := os.ReadFile("testdata/zlib.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	unhex := func(s string) []byte {
 		if s == "-" {
 			return nil
 		}
 		b, err := hex.DecodeString(s)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return b
 	}
 	for line := range strings.Lines(string(text)) {
@@ -68,9 +64,8 @@ func zlibStreams(t testing.TB) (out []stream) {
 		default:
 			n := -1
 			if b != "-" {
-				if n, err = strconv.Atoi(b); err != nil {
-					t.Fatal(err)
-				}
+				n, err = strconv.Atoi(b)
+				testkit.NoError(t, err)
 			}
 			s := &out[len(out)-1]
 			s.pieces, s.have = append(s.pieces, unhex(a)), append(s.have, n)
@@ -111,7 +106,7 @@ func TestFlushes(t *testing.T) {
 // TestEveryPrefix: whatever part of a stream is there, all its whole symbols
 // are delivered.
 func TestEveryPrefix(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -257,9 +252,7 @@ func TestCorrupt(t *testing.T) {
 		{"0302", "a distance before the beginning"},
 	} {
 		src, err := hex.DecodeString(c.hex)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var z Inflater
 		_, err = pump(&z, src, 100)
 		var bad *CorruptError
@@ -331,9 +324,7 @@ func BenchmarkInflate(b *testing.B) {
 		r := flate.NewReader(in)
 		for b.Loop() {
 			in.Reset(src)
-			if err := r.(flate.Resetter).Reset(in, nil); err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, r.(flate.Resetter).Reset(in, nil))
 			for {
 				if _, err := r.Read(room); err != nil {
 					if !errors.Is(err, io.EOF) {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // pipe is a connection that gives a fixed input in pieces.
@@ -160,9 +162,7 @@ func TestReaderLetsGo(t *testing.T) {
 	var f Frame
 	g := &testGate{lim: usual}
 	for range 2 {
-		if err := rd.ReadFrame(&f, g); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, rd.ReadFrame(&f, g))
 	}
 	if err := rd.ReadFrame(&f, g); err != io.EOF {
 		t.Fatal(err)
@@ -182,12 +182,8 @@ func TestWatch(t *testing.T) {
 		t.Fatal("news without any")
 	default:
 	}
-	if err := rd.Unwatch(); err != nil {
-		t.Fatal(err)
-	}
-	if err := server.SetReadDeadline(time.Time{}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, rd.Unwatch())
+	testkit.NoError(t, server.SetReadDeadline(time.Time{}))
 	news = rd.Watch(false)
 	go func() {
 		if _, err := client.Write([]byte("DONE\r\n")); err != nil {
@@ -242,9 +238,7 @@ func BenchmarkReadFrame(b *testing.B) {
 			p.in.Reset(in)
 			err = rd.ReadFrame(&f, g)
 		}
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 	}
 }
 

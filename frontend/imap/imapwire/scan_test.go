@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // seeds are one of each command, and of each form of each.
@@ -376,9 +378,7 @@ func TestWriter(t *testing.T) {
 	if out.Len() != 0 {
 		t.Error("sent before it had to be")
 	}
-	if err := w.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Flush())
 	want := "a OK byeb OK injected\r\n" +
 		"* LIST (\\A \\B) \"/\" \"Entw&APw-rfe &- Co\"\r\n" +
 		"* X \"a\\\"b\\\\c\" {2}\r\nä {4}\r\na\r\nb \"\" \"NIL\" \"nul\"\r\n" +
@@ -426,9 +426,7 @@ func TestWriterCoalesces(t *testing.T) {
 	for i := range 10000 {
 		w.UntaggedNum(uint32(i), "FETCH (FLAGS ())").CRLF()
 	}
-	if err := w.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Flush())
 	if len(s.n) > 10 {
 		t.Errorf("%d writes", len(s.n))
 	}

@@ -7,6 +7,8 @@ import (
 	"encoding/json"
 	"os/exec"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // verifier prints, for each message, whether its first and its second signature are valid.
@@ -37,9 +39,7 @@ func TestDkimpyVerifies(t *testing.T) {
 	messages["forged body"] = append(bytes.Clone(messages["plain"]), "more\r\n"...)
 	messages["forged field"] = append([]byte("Reply-To: thief@example.org\r\n"), messages["plain"]...)
 	job, err := json.Marshal(map[string]any{"records": records, "messages": messages})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), "/usr/bin/python3", "-c", verifier)
 	cmd.Stdin, cmd.Stderr = bytes.NewReader(job), &stderr

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -100,9 +101,7 @@ func TestPrepareKeepsContent(t *testing.T) {
 	for name, in := range awkward {
 		t.Run(name, func(t *testing.T) {
 			out, _, err := prepare(t, in)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if in != "" && !strings.HasSuffix(in, "\r\n") {
 				in += "\r\n"
 			}
@@ -168,9 +167,7 @@ func TestPrepareAddsFields(t *testing.T) {
 func TestAnotherParserReadsEncodedWords(t *testing.T) {
 	out, _, _ := prepare(t, awkward["8-bit"])
 	m, err := mail.ReadMessage(bytes.NewReader(out))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if got, err := new(mime.WordDecoder).DecodeHeader(m.Header.Get("Subject")); err != nil || got+" " != rep("räksmörgås ", 20) {
 		t.Errorf("subject %q, %v", got, err)
 	}

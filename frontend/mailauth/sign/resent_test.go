@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestListAndResentFieldsAreSigned(t *testing.T) {
@@ -30,9 +32,7 @@ func TestResentMessageKeepsItsSignature(t *testing.T) {
 	k, _, p := newKeys(t)
 	original := []byte("From: Åsa <a@example.net>\r\nSubject: räkning\r\nDate: x\r\nMessage-ID: <1@x>\r\n\r\ntext\r\n")
 	fields, err := k.Sign(domain, original)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o := options
 	o.KeepSigned = true
 	out, facts, err := Prepare(slices.Concat([]byte("Resent-To: b@räk.example\r\n"), fields, original), o)
@@ -62,9 +62,7 @@ func TestMalformedLineIsNotSignedAsField(t *testing.T) {
 	for _, name := range []string{"From\f", "\vFrom", "From\u00a0"} {
 		raw := "From: a@" + domain + "\r\n" + name + ": boss@" + domain + "\r\n\r\ntext\r\n"
 		fields, err := k.Sign(domain, []byte(raw))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if valid(t, p, append(fields, strings.Replace(raw, name, "From", 1)...)) != 0 {
 			t.Errorf("%q is signed as From", name)
 		}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const domain = "example.net"
@@ -28,9 +30,7 @@ func (d directory) DomainKeys(domain string) ([]byte, error) {
 
 func newKeys(t testing.TB) (*Keys, directory, Pair) {
 	p, err := testPair()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	active := *p
 	d := directory{domain: {Active: &active}}
 	return NewKeys(d), d, *p
@@ -39,9 +39,7 @@ func newKeys(t testing.TB) (*Keys, directory, Pair) {
 func signedMessage(t testing.TB, k *Keys, in string) []byte {
 	t.Helper()
 	out, facts, err := prepare(t, in)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	fields, err := k.Sign(facts.Domain, out)
 	if err != nil || hasLongLine(fields) {
 		t.Fatalf("got %q, %v", fields, err)
@@ -60,9 +58,7 @@ func valid(t *testing.T, p Pair, raw []byte) (n int) {
 		}
 		return nil, errors.New("no record")
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, r := range results {
 		if r.Err == nil {
 			n++
@@ -138,9 +134,7 @@ func TestKeySet(t *testing.T) {
 		t.Errorf("got %q, %v", b, err)
 	}
 	s, err := ParseKeySet([]byte(goldenKeySet))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if end := options.Now.Add(Overlap); len(s.Published(end.Add(-time.Second))) != 1 || len(s.Published(end)) != 0 {
 		t.Error("the retired pair is not listed for exactly the overlap")
 	}
@@ -196,9 +190,7 @@ func (s stored) DomainKeys(string) ([]byte, error) { return s, nil }
 func Benchmark(b *testing.B) {
 	_, d, _ := newKeys(b)
 	encoded, err := d.DomainKeys(domain)
-	if err != nil {
-		b.Fatal(err)
-	}
+	testkit.NoError(b, err)
 	k := NewKeys(stored(encoded))
 	for _, size := range []int{4 << 10, 64 << 10, 1 << 20} {
 		raw := []byte(head + "\r\n" + rep(rep("word ", 12)+"ab\r\n", size/64))
@@ -207,9 +199,7 @@ func Benchmark(b *testing.B) {
 				b.SetBytes(int64(len(raw)))
 				b.ReportAllocs()
 				for b.Loop() {
-					if err := f(); err != nil {
-						b.Fatal(err)
-					}
+					testkit.NoError(b, f())
 				}
 			})
 		}

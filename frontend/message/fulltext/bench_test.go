@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/text/encoding/charmap"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -40,9 +41,7 @@ func encodePart(t testing.TB, contentType, transfer, body string) string {
 		if _, err := io.WriteString(w, body); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Close())
 		body = b.String()
 	}
 	return fmt.Sprintf("Content-Type: %s\r\nContent-Transfer-Encoding: %s\r\n\r\n%s", contentType, transfer, body)
@@ -59,9 +58,7 @@ func makeDailyMail(b *testing.B) []*parsed {
 			return encodePart(b, "text/"+subtype+"; charset=utf-8", transfer, text)
 		}
 		latin, err := charmap.ISO8859_1.NewEncoder().String(text)
-		if err != nil {
-			b.Fatal(err)
-		}
+		testkit.NoError(b, err)
 		return encodePart(b, "text/"+subtype+"; charset=iso-8859-1", "quoted-printable", latin)
 	}
 	var mail []*parsed

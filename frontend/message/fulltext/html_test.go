@@ -5,15 +5,15 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // convertHTML returns the text of HTML.
 func convertHTML(t testing.TB, r io.Reader, asOutline bool) string {
 	t.Helper()
 	var b strings.Builder
-	if err := writeHTML(&b, r, asOutline); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, writeHTML(&b, r, asOutline))
 	return b.String()
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/collate"
 )
 
@@ -19,13 +20,9 @@ func searchMessage(t testing.TB, src Source, s string) bool {
 		return true
 	}
 	found, err := needle.InMessage(context.Background(), src, Header)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	document, _, err := Append(context.Background(), nil, src, 1<<30)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if bytes.Contains(document, needle.Folded()) != found {
 		t.Errorf("%q: the scan answers %v, and the texts for the index do not", s, found)
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore/commit"
@@ -13,9 +14,7 @@ import (
 func TestMessage(t *testing.T) {
 	raw := []byte("Message-ID: <3@x>\r\nReferences: <1@x> <2@x>\r\nSubject: Re: [list] sea chest\r\n\r\ntext\r\n")
 	m, err := ingest.Message(raw)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := message.OpenSummary(m.Summary)
 	if err != nil || s.Size != len(raw) || s.HeaderLen != m.HeaderLen || string(raw[m.HeaderLen:]) != "text\r\n" {
 		t.Errorf("summary %+v, header of %d: %v", s, m.HeaderLen, err)
@@ -38,9 +37,7 @@ func TestOnlyLargeMessageHasNotes(t *testing.T) {
 		t.Errorf("a small message has the notes %q: %v", m.Notes, err)
 	}
 	m, err = ingest.Message([]byte(raw + " "))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	notes, err := message.OpenNotes(m.Notes)
 	if err != nil || string(notes.Preview) != "Hello." {
 		t.Errorf("a large message has the preview %q: %v", notes.Preview, err)
@@ -59,9 +56,7 @@ func FuzzLargeMessage(f *testing.F) {
 		}
 		raw := start + strings.Repeat(repeated, 5*commit.SmallMessage/len(repeated)+1)
 		m, err := ingest.Message([]byte(raw))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := message.OpenNotes(m.Notes); err != nil {
 			t.Fatal(err)
 		}

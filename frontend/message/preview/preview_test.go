@@ -6,6 +6,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -14,9 +15,7 @@ func buildPreview(t testing.TB, raw string) string {
 	t.Helper()
 	raw = strings.ReplaceAll(raw, "\n", "\r\n")
 	text, err := Build(message.Parse([]byte(raw)), strings.NewReader(raw))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return text
 }
 

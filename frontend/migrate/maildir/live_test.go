@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 )
 
@@ -18,9 +19,7 @@ func fixture(t *testing.T, uidlist string, files ...string) (dir string, s *Sour
 	t.Helper()
 	dir = t.TempDir()
 	for _, d := range []string{"cur", "new", "tmp", ".Sent", ".Sent/cur"} {
-		if err := os.Mkdir(filepath.Join(dir, d), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.Mkdir(filepath.Join(dir, d), 0o700))
 	}
 	if uidlist != "" {
 		files = append(files, "dovecot-uidlist")
@@ -30,23 +29,17 @@ func fixture(t *testing.T, uidlist string, files ...string) (dir string, s *Sour
 		if f == "dovecot-uidlist" {
 			text = uidlist
 		}
-		if err := os.WriteFile(filepath.Join(dir, f), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, f), []byte(text), 0o600))
 	}
 	s, err := Open(t.Context(), dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return dir, s
 }
 
 func inbox(t *testing.T, s *Source) migrate.Mailbox {
 	t.Helper()
 	boxes, err := s.Mailboxes(context.Background())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return boxes[0]
 }
 
@@ -99,9 +92,7 @@ func TestRenamedAfterListing(t *testing.T) {
 	dir, s := fixture(t, "", "new/a", "new/b")
 	m := inbox(t, s)
 	_, err := s.List(t.Context(), &m)
-	if err := errors.Join(err, os.Rename(dir+"/new/a", dir+"/cur/a:2,S"), os.Remove(dir+"/new/b")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, os.Rename(dir+"/new/a", dir+"/cur/a:2,S"), os.Remove(dir+"/new/b")))
 	if a, b := s.readMessage(&s.files[0]), s.readMessage(&s.files[1]); a.Err != nil || b.Err == nil {
 		t.Errorf("renamed: %v; removed: %v", a.Err, b.Err)
 	}

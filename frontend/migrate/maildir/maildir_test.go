@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )
@@ -118,9 +119,7 @@ func collect(t *testing.T, s migrate.Source, m migrate.Mailbox) (out []*migrate.
 			return c.Err
 		})
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return out
 }
 
@@ -128,9 +127,7 @@ func collect(t *testing.T, s migrate.Source, m migrate.Mailbox) (out []*migrate.
 func TestRoundTrip(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "Maildir")
 	w, err := Create(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	at := time.Date(2019, 5, 4, 3, 2, 1, 0, time.UTC)
 	want := []*migrate.Message{
 		{UID: 3, Flags: mailstore.FlagSeen | mailstore.FlagDraft, Keywords: []string{"$Forwarded", "zwei"}, Date: at, Raw: []byte("A: b\r\n\r\nbare\nline\r\n")},
@@ -142,25 +139,19 @@ func TestRoundTrip(t *testing.T) {
 		{Name: "a.b/ö", Path: `.a\2eb.&APY-`, UIDValidity: 8, UIDNext: 71, Messages: 2},
 	}
 	for _, b := range boxes {
-		if err := w.Mailbox(b); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Mailbox(b))
 		for _, m := range want[:b.Messages] {
 			if _, lost, err := w.Message(m); err != nil || lost != nil {
 				t.Fatal(lost, err)
 			}
 		}
 	}
-	if err := w.Close([]string{"INBOX", "a.b/ö"}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Close([]string{"INBOX", "a.b/ö"}))
 	if _, err := Create(dir); err == nil {
 		t.Error("a tree was written over")
 	}
 	s, err := Open(t.Context(), dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	got, err := s.Mailboxes(context.Background())
 	if err != nil || !reflect.DeepEqual(got, boxes) {
 		t.Fatalf("%+v %v", got, err)
@@ -179,9 +170,7 @@ func FuzzUnpack(f *testing.F) {
 	const limit = 10_000 // well below the size of the samples' text
 	for _, name := range []string{"gz", "bz2", "zstd", "lz4"} {
 		b, err := os.ReadFile("../testdata/packed/" + name)
-		if err != nil {
-			f.Fatal(err)
-		}
+		testkit.NoError(f, err)
 		if _, _, err := decompress(b, limit); !errors.Is(err, migrate.ErrTooLong) {
 			f.Errorf("%s is not bounded: %v", name, err)
 		}

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -20,9 +21,7 @@ func TestAllScriptNamesComeBack(t *testing.T) {
 		want = append(want, mailstore.Script{Name: name, Active: name == "../up", Text: []byte("# " + name)})
 	}
 	dir := t.TempDir()
-	if err := WriteScripts(dir, want); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, WriteScripts(dir, want))
 	got, left, err := ReadScripts(dir)
 	slices.SortFunc(got, func(a, b mailstore.Script) int { return strings.Compare(a.Name, b.Name) })
 	if err != nil || len(left) > 0 || !reflect.DeepEqual(got, want) {
@@ -34,15 +33,13 @@ func TestHostileScriptDirectory(t *testing.T) {
 	outside, home, other := t.TempDir(), t.TempDir(), t.TempDir()
 	in := func(name string) string { return filepath.Join(home, "sieve", name) }
 	secret := filepath.Join(outside, "main.sieve")
-	if err := errors.Join(
+	testkit.NoError(t, errors.Join(
 		os.WriteFile(secret, []byte("secret"), 0o600), os.Mkdir(in(""), 0o700),
 		os.WriteFile(in("main.sieve"), []byte("keep;"), 0o600), os.WriteFile(in("main.svbin"), nil, 0o600),
 		os.WriteFile(in("big.sieve"), make([]byte, lookup.MaxScriptSize+1), 0o600), syscall.Mkfifo(in("pipe.sieve"), 0o600),
 		os.Symlink(secret, in("link.sieve")), os.Symlink(secret, filepath.Join(home, activeLink)),
 		os.Symlink(outside, filepath.Join(other, "sieve")), os.WriteFile(filepath.Join(other, activeLink), []byte("stop;"), 0o600),
-	); err != nil {
-		t.Fatal(err)
-	}
+	))
 	for dir, want := range map[string]struct {
 		script mailstore.Script
 		left   int

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )
@@ -27,18 +28,14 @@ func collect(t *testing.T, s migrate.Source, m migrate.Mailbox) (out []*migrate.
 			return c.Err
 		})
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return out
 }
 
 func readAll(t *testing.T, text string) ([]*migrate.Message, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "box")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	s, err := Open(t.Context(), path, "")
 	if err != nil {
 		return nil, err
@@ -51,9 +48,7 @@ func TestRead(t *testing.T) {
 	const text = "\nFrom a@b Sat May  4 03:02:01 2019\nSubject: one\nStatus: RO\nX-Status: AF\nX-Keywords: $Forwarded two\n\nbody\n>From here\n>>From there\nFrom not a beginning\n\n" +
 		"From MAILER-DAEMON\nDate: Sun, 5 May 2019 10:00:00 +0200\nContent-Length: 4\n X-folded: y\nTo: x\n\n\n\nFrom c Sat May  4 03:02:02 2019\nA: b\n\nno end of line"
 	got, err := readAll(t, text)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	want := []*migrate.Message{
 		{Flags: mailstore.FlagSeen | mailstore.FlagAnswered | mailstore.FlagFlagged, Keywords: []string{"$Forwarded", "two"},
 			Date: time.Date(2019, 5, 4, 3, 2, 1, 0, time.UTC), Raw: []byte("Subject: one\r\n\r\nbody\r\nFrom here\r\n>From there\r\nFrom not a beginning\r\n")},
@@ -95,35 +90,25 @@ func TestParagraph(t *testing.T) {
 func TestRoundTrip(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "out")
 	w, err := Create(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	at := time.Date(2019, 5, 4, 3, 2, 1, 0, time.UTC)
 	want := []*migrate.Message{
 		{UID: 1, Flags: mailstore.AllFlags, Keywords: []string{"$Forwarded", "zwei"}, Date: at, Raw: []byte("A: b\r\n\r\nFrom x\r\n>From y\r\nbare\nline\r\n\r\n")},
 		{UID: 2, Date: at.Add(time.Hour), Raw: []byte("X-Mozilla-Status: 0008\r\n\r\n")},
 	}
 	for _, name := range []string{"INBOX", "a/..", "a/.b%c", "a"} {
-		if err := w.Mailbox(migrate.Mailbox{Name: name}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Mailbox(migrate.Mailbox{Name: name}))
 		for _, m := range want {
 			if _, _, err := w.Message(m); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	if err := w.Close(nil); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Close(nil))
 	s, err := Open(t.Context(), dir, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	boxes, err := s.Mailboxes(context.Background())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var names []string
 	for _, b := range boxes {
 		names = append(names, b.Name)
@@ -139,9 +124,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("mailboxes %q", names)
 	}
 	one, err := Open(t.Context(), filepath.Join(dir, "a.mbox"), "Other")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if one.boxes[0].Name != "Other" {
 		t.Errorf("%+v", one.boxes)
 	}

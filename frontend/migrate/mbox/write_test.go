@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/migrate"
 )
 
@@ -16,13 +17,9 @@ func encodeMessages(t *testing.T, messages ...string) string {
 	w := bufio.NewWriter(&file)
 	e := Encoder{reader: bufio.NewReaderSize(nil, maxFieldStart)}
 	for _, raw := range messages {
-		if err := e.WriteMessage(w, &migrate.Message{UID: 7, Date: time.Unix(86400, 0)}, strings.NewReader(raw)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, e.WriteMessage(w, &migrate.Message{UID: 7, Date: time.Unix(86400, 0)}, strings.NewReader(raw)))
 	}
-	if err := w.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Flush())
 	return file.String()
 }
 

@@ -9,14 +9,14 @@ import (
 	"net"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // listScripted runs ListPOP3 against a server that sends all its lines at once.
 func listScripted(t *testing.T, responses string) (uidls []string, commands string, err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer l.Close()
 	received := make(chan string)
 	go func() {

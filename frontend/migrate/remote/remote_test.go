@@ -20,6 +20,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapserver"
 	"github.com/emersion/go-imap/v2/imapserver/imapmemserver"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
@@ -34,9 +35,7 @@ type old struct {
 func newOld(t *testing.T) *old {
 	t.Helper()
 	cert, err := pki.SelfSigned([]string{"127.0.0.1"}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	pool := x509.NewCertPool()
 	pool.AddCert(cert.Leaf)
 	o := &old{trust: &tls.Config{RootCAs: pool}}
@@ -44,16 +43,12 @@ func newOld(t *testing.T) *old {
 	anna := imapmemserver.NewUser("anna", "secret")
 	mem.AddUser(anna)
 	for _, name := range []string{"INBOX", "Sent", "Archive/2024"} {
-		if err := anna.Create(name, nil); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, anna.Create(name, nil))
 	}
 	own := &tls.Config{Certificates: []tls.Certificate{*cert}}
 	serve := func(implicit bool) string {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		addr := l.Addr().String()
 		if implicit {
 			l = tls.NewListener(l, own)
@@ -86,9 +81,7 @@ func (o *old) client(t *testing.T) *imapclient.Client {
 	if err == nil {
 		err = c.Login("anna", "secret").Wait()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -100,9 +93,7 @@ func (o *old) open(t *testing.T, how TLS) *Source {
 		cfg.Address = o.starttls
 	}
 	s, err := Dial(t.Context(), cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			t.Error(err)
@@ -145,9 +136,7 @@ func TestSource(t *testing.T) {
 		if _, err := a.Write([]byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		if err := a.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, a.Close())
 		if _, err := a.Wait(); err != nil {
 			t.Fatal(err)
 		}
@@ -155,9 +144,7 @@ func TestSource(t *testing.T) {
 	for _, how := range []TLS{Implicit, StartTLS} {
 		s := o.open(t, how)
 		boxes, err := s.Mailboxes(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var names []string
 		for _, b := range boxes {
 			names = append(names, b.Name)
@@ -170,13 +157,11 @@ func TestSource(t *testing.T) {
 			t.Fatal(entries, err)
 		}
 		var got []string
-		if err := s.Read(t.Context(), []int{3, 4}, func(i int, c migrate.Content) error {
+		testkit.NoError(t, s.Read(t.Context(), []int{3, 4}, func(i int, c migrate.Content) error {
 			e := entries[i]
 			got = append(got, fmt.Sprintf("%d %t %v %d %.10s", e.UID, e.Flags == mailstore.FlagSeen, e.Keywords, c.Date.Unix(), c.Raw))
 			return c.Err
-		}); err != nil {
-			t.Fatal(err)
-		}
+		}))
 		if want := []string{"4 true [$Work] 1500000000 Subject: 4", "5 true [$Work] 1500000000 Subject: 5"}; !slices.EqualFunc(got, want, strings.EqualFold) {
 			t.Errorf("%s: %q", how, got)
 		}

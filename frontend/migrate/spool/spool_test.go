@@ -4,6 +4,8 @@ import (
 	"os"
 	"slices"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestKeywordsOfOldCyrus(t *testing.T) {
@@ -14,9 +16,7 @@ func TestKeywordsOfOldCyrus(t *testing.T) {
 
 func FuzzMetadata(f *testing.F) {
 	index, err := os.ReadFile("../testdata/cyrus/cyrus.index")
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(index, "\n\n\n%(U x U (a b))\n")
 	f.Add(index[:len(index)-1], "unseen: 1-4294967295\nwork: 9-1 x\n 7 7\n")
 	f.Fuzz(func(t *testing.T, index []byte, text string) {

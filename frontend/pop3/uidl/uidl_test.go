@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -93,25 +94,19 @@ func TestNoUIDLTwice(t *testing.T) {
 }
 
 func TestPages(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	s, ctx := storetest.New(t), t.Context()
 	a := s.Account("anna@example.org", "secret")
 	inbox, err := a.Mailbox(lookup.Inbox)
-	must(err)
-	must(BeginImport(ctx, s.Commit, a))
+	testkit.NoError(t, err)
+	testkit.NoError(t, BeginImport(ctx, s.Commit, a))
 	m, err := ingest.Message([]byte("Subject: a\r\n\r\n"))
-	must(err)
+	testkit.NoError(t, err)
 	_, err = s.Commit.Append(ctx, a, inbox.ID, []commit.AppendMessage{{Message: m}}, 0)
-	must(err)
+	testkit.NoError(t, err)
 	const count = 2048
 	for range 11 {
 		_, err := s.Commit.Copy(ctx, a, inbox.ID, mailstore.UIDSet{{First: 1, Last: count}}, inbox.ID, false)
-		must(err)
+		testkit.NoError(t, err)
 	}
 	store := func(fill string) (uidls, error) {
 		f := Former{UIDLs: uidls{}}
@@ -123,14 +118,14 @@ func TestPages(t *testing.T) {
 	}
 	load := func() (*Table, error) {
 		table, err := Read(a)
-		must(err)
+		testkit.NoError(t, err)
 		return table, table.Load(a)
 	}
 	check := func(want uidls, err error) {
 		t.Helper()
-		must(err)
+		testkit.NoError(t, err)
 		table, err := load()
-		must(err)
+		testkit.NoError(t, err)
 		for uid, uidl := range want {
 			if table.Find(uid) != uidl {
 				t.Fatalf("UID %d has %s", uid, table.Find(uid))
@@ -162,7 +157,7 @@ func TestPages(t *testing.T) {
 	}
 
 	// The directory is from a later time than the mailbox.
-	must(commit.ChangeAccountRecord(ctx, s.Commit, a.ID(), recordName, func(h *header) error { h.Tagged = 1 << 30; return nil }))
+	testkit.NoError(t, commit.ChangeAccountRecord(ctx, s.Commit, a.ID(), recordName, func(h *header) error { h.Tagged = 1 << 30; return nil }))
 	if _, err := load(); !errors.Is(err, mailstore.ErrImporting) {
 		t.Errorf("a table of UIDs that are not assigned yet: %v", err)
 	}
@@ -170,7 +165,7 @@ func TestPages(t *testing.T) {
 	check(nil, err)
 
 	// Pages that are no longer needed are emptied.
-	must(s.Commit.Remove(ctx, a, inbox.ID, mailstore.UIDSet{{First: 2, Last: count}}))
+	testkit.NoError(t, s.Commit.Remove(ctx, a, inbox.ID, mailstore.UIDSet{{First: 2, Last: count}}))
 	_, err = FinishImport(ctx, s.Commit, a, Former{})
 	if p, _, readErr := lookup.ReadAccountRecord[page](a, pageName(2)); err != nil || readErr != nil || p.UIDLs != nil {
 		t.Errorf("%d UIDLs remain: %v, %v", len(p.UIDLs), err, readErr)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -26,17 +27,11 @@ func TestDescribeAccessKeepsToDays(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	described, err := s.DescribeAccess(anna, noon.Equal)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	text, err := json.Marshal(described)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if !strings.Contains(string(text), "inside") || strings.Contains(string(text), "outside") {
 		t.Errorf("the logins of one day: %s", text)
 	}
@@ -51,9 +46,7 @@ func TestPreservedAccountKeepsLogins(t *testing.T) {
 	logIn := func(remote string, at time.Time) {
 		t.Helper()
 		key := loginKey{account: anna.ID(), Client: Client{Protocol: "imap", Remote: remote}}
-		if err := recorder.writeLogin(t.Context(), loginEvent{key, at}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, recorder.writeLogin(t.Context(), loginEvent{key, at}))
 	}
 	noon := time.Date(2020, 3, 2, 12, 0, 0, 0, time.UTC)
 	logIn("before", noon)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 	"altmail.se/altmail/mailstore"
@@ -15,7 +16,7 @@ import (
 // findItem returns the id of the listed item that begins with a prefix.
 func (s *shop) findItem(prefix string) string {
 	s.Helper()
-	for _, item := range must(s.ReadStatus(s.ctx)).Items {
+	for _, item := range testkit.Must(s.ReadStatus(s.ctx)).Items {
 		if strings.HasPrefix(item.ID(), prefix) {
 			return item.ID()
 		}
@@ -29,12 +30,12 @@ func TestCopyOfAssignedPrepayment(t *testing.T) {
 	s := newShop(t)
 	now := s.Now()
 	named, erased, chosen := s.signUp(), s.signUp(), s.signUp()
-	must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
+	testkit.Must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 	payments := [][]byte{named.prepay(now, "new", "cs_1"), erased.prepay(now, "new", "cs_2")}
 	s.post(payments...)
-	must(s.Plans.SetPlan(s.ctx, "large", func(p *lookup.Plan) { p.Sale.PrepaidID = "plink_new" }))
-	s.check(s.AssignItem(s.ctx, "cs_1", chosen.address))
-	s.check(s.AssignItem(s.ctx, "cs_2", chosen.address))
+	testkit.Must(s.Plans.SetPlan(s.ctx, "large", func(p *lookup.Plan) { p.Sale.PrepaidID = "plink_new" }))
+	testkit.NoError(t, s.AssignItem(s.ctx, "cs_1", chosen.address))
+	testkit.NoError(t, s.AssignItem(s.ctx, "cs_2", chosen.address))
 
 	s.post(payments...)
 	s.wantStatusOf(named, lookup.Reopenable)
@@ -48,10 +49,10 @@ func TestAssignedSubscriptionOfErasedAccount(t *testing.T) {
 			s := newShop(t)
 			now := s.Now()
 			erased, chosen := s.signUp(), s.signUp()
-			must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
+			testkit.Must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 			events := [][]byte{erased.checkOut(now), erased.renew(now, "small")}
 			s.post(events...)
-			s.check(s.AssignItem(s.ctx, s.findItem(prefix), chosen.address))
+			testkit.NoError(t, s.AssignItem(s.ctx, s.findItem(prefix), chosen.address))
 			s.wantStatus("", "")
 			s.post(events...)
 			s.wantStatus("", "")
@@ -66,9 +67,9 @@ func TestSubscriptionHasOneAccount(t *testing.T) {
 	now := s.Now()
 	named, chosen := s.signUp(), s.signUp()
 	s.post(named.renew(now, "small"))
-	s.check(s.AssignItem(s.ctx, s.findItem("in_"), chosen.address))
+	testkit.NoError(t, s.AssignItem(s.ctx, s.findItem("in_"), chosen.address))
 	s.post(named.checkOut(now))
-	if ids := must(billing.ListSubscriptions(s.store.Open(named.id))); len(ids) > 0 {
+	if ids := testkit.Must(billing.ListSubscriptions(s.store.Open(named.id))); len(ids) > 0 {
 		t.Fatalf("the second account has %v too", ids)
 	}
 	s.wantStatus("", "cs_")
@@ -105,7 +106,7 @@ func TestRefundWaitsForLevel2(t *testing.T) {
 		t.Fatalf("a refund at level 1: %v", err)
 	}
 	s.store.RaiseLevel(2)
-	must(s.RefundPayment(s.ctx, "cs_1", b.address))
+	testkit.Must(s.RefundPayment(s.ctx, "cs_1", b.address))
 }
 
 // The refund of an upgrade takes back no day, so the command must take back the plan.

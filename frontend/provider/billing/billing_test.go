@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/ledger"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -100,7 +101,7 @@ func TestEveryOrderGivesTheSameAccount(t *testing.T) {
 				if again := s.readTerms(b.id); again != terms {
 					t.Fatalf("order %v: a repetition changes the terms from %+v to %+v", order, terms, again)
 				}
-				if items := must(billing.ListItems(s.Service)); len(items) > 0 {
+				if items := testkit.Must(billing.ListItems(s.Service)); len(items) > 0 {
 					t.Fatalf("order %v leaves %+v", order, items)
 				}
 			}
@@ -182,21 +183,21 @@ func TestRefusedWebhooks(t *testing.T) {
 	s.store.Unavailable(true)
 	wantStatus(503)
 	s.store.Unavailable(false)
-	s.check(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"))
 	wantStatus(503)
-	s.check(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, ""))
-	s.check(s.SetSecrets(s.ctx, nil))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, ""))
+	testkit.NoError(t, s.SetSecrets(s.ctx, nil))
 	wantStatus(404)
 	if terms := s.readTerms(b.id); !terms.IsPending() {
 		t.Fatal("the account is open")
 	}
 	s.wantError(s.SetSecrets(s.ctx, []string{"sk_live_0123456789abcdef"}), mailstore.ErrBadName)
-	s.check(s.SetSecrets(s.ctx, []string{secret + "new", secret}))
+	testkit.NoError(t, s.SetSecrets(s.ctx, []string{secret + "new", secret}))
 	wantStatus(200)
 
 	s.Domains.StolenEpoch = func() (uint32, error) { return 1, nil }
 	s.wantStatus("", "stolen")
-	s.check(s.SetSecrets(s.ctx, []string{secret + "new"}))
+	testkit.NoError(t, s.SetSecrets(s.ctx, []string{secret + "new"}))
 	s.wantStatus("", "")
 	wantStatus(400)
 }
@@ -236,11 +237,11 @@ func TestLateCopyOfRefundedPayment(t *testing.T) {
 // A refund waits until it can be mailed.
 func TestRefundWithoutPostmaster(t *testing.T) {
 	s := newShop(t)
-	s.check(s.Commit.SetPostmaster(s.ctx, 0))
+	testkit.NoError(t, s.Commit.SetPostmaster(s.ctx, 0))
 	s.post(stripetest.Customer{}.RefundCharge("pi_1", s.Now()))
 	s.pass(2 * billing.KeepItems)
 	s.wantStatus("", "evt_")
-	s.check(s.Commit.SetPostmaster(s.ctx, s.root))
+	testkit.NoError(t, s.Commit.SetPostmaster(s.ctx, s.root))
 	s.pass(0)
 	s.wantMail(s.root, 1, "pi_1")
 }
@@ -250,7 +251,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 	now := s.Now()
 	stranger := buyer{Customer: stripetest.NewSubscriber("")}
 	newPrice, newLink, noInvoice, erased := s.signUp(), s.signUp(), s.signUp(), s.signUp()
-	must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
+	testkit.Must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 	forged := buyer{Customer: stripetest.Customer{Reference: newLink.Reference[:16] + strings.Repeat("0", 32)}}
 
 	s.post(stranger.renew(now, "large"))
@@ -269,7 +270,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 	s.pass(400 * day)
 	s.wantStatus("", ": 8 (")
 	var reasons []string
-	for _, item := range must(billing.ListItems(s.Service)) {
+	for _, item := range testkit.Must(billing.ListItems(s.Service)) {
 		reasons = append(reasons, item.Reason)
 	}
 	for _, want := range []string{"no account", "price_new", "plink_new", "invoice.paid", "erased", "thin event"} {
@@ -280,7 +281,7 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 
 	// The accounts have waited, and open once the plan has their ids.
 	s.policy.Schedule = provision.Schedule{}
-	must(s.Plans.SetPlan(s.ctx, "large", func(p *lookup.Plan) {
+	testkit.Must(s.Plans.SetPlan(s.ctx, "large", func(p *lookup.Plan) {
 		p.Sale.Prices = append(p.Sale.Prices, "price_new")
 		p.Sale.PrepaidID = "plink_new"
 	}))
@@ -289,22 +290,22 @@ func TestPaymentsAreNeverDropped(t *testing.T) {
 	s.wantAccount(newLink.id, "large", now.AddDate(1, 0, -1), false)
 
 	// The operator gives the stranger's subscription to an account, and its next invoice follows.
-	invoice := must(s.ReadStatus(s.ctx)).Items[0].ID()
-	s.check(s.AssignItem(s.ctx, invoice, noInvoice.address))
+	invoice := testkit.Must(s.ReadStatus(s.ctx)).Items[0].ID()
+	testkit.NoError(t, s.AssignItem(s.ctx, invoice, noInvoice.address))
 	s.post(stranger.renew(now.Add(30*day), "large"))
 	s.wantAccount(noInvoice.id, "large", now.Add(60*day), true)
 
 	s.wantError(s.AssignItem(s.ctx, "evt_thin", newLink.address), mailstore.ErrNotPermitted)
 	s.wantError(s.DismissItem(s.ctx, "in_unknown"), mailstore.ErrBadName)
-	for _, item := range must(s.ReadStatus(s.ctx)).Items {
-		s.check(s.DismissItem(s.ctx, item.ID()))
+	for _, item := range testkit.Must(s.ReadStatus(s.ctx)).Items {
+		testkit.NoError(t, s.DismissItem(s.ctx, item.ID()))
 	}
 	s.post(newLink.prepay(now, "small", "cs_forged")) // a dismissed payment is never applied
 	s.wantAccount(newLink.id, "large", now.AddDate(1, 0, -1), false)
 	s.post(newPrice.DeleteSubscription(s.Now()), stranger.DeleteSubscription(s.Now()))
 	s.wantStatus("", "")
 	s.pass(billing.KeepItems + time.Second)
-	if items := must(billing.ListItems(s.Service)); len(items) > 0 {
+	if items := testkit.Must(billing.ListItems(s.Service)); len(items) > 0 {
 		t.Fatalf("%+v are left", items)
 	}
 }
@@ -315,7 +316,7 @@ func TestFullListRefusesPayments(t *testing.T) {
 	stranger := buyer{}
 	filler := billing.Item{State: billing.Review, Event: stripe.Event{Kind: stripe.Unreadable, ID: "evt_1"}}
 	filler.Reason = strings.Repeat("x", 250<<10-200)
-	s.check(commit.SetRecord(s.ctx, s.Commit, billing.NameItemRecord("cs_1"), []billing.Item{filler}))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, billing.NameItemRecord("cs_1"), []billing.Item{filler}))
 	if status := s.sendSigned(stranger.prepay(s.Now(), "small", "cs_1")); status != http.StatusServiceUnavailable {
 		t.Fatalf("status %d", status)
 	}
@@ -325,15 +326,15 @@ func TestPaymentsThatNeedReview(t *testing.T) {
 	s := newShop(t)
 	now := s.Now()
 	closed := s.subscribe()
-	must(s.rules.Closures.CloseOwnAccount(s.ctx, closed.id))
+	testkit.Must(s.rules.Closures.CloseOwnAccount(s.ctx, closed.id))
 	invoice := closed.renew(now.Add(30*day), "small")
 	s.post(invoice)
 	s.pass(100 * day)
-	if info := must(s.Lookup.AccountByID(closed.id)); info.Status != lookup.Reopenable {
+	if info := testkit.Must(s.Lookup.AccountByID(closed.id)); info.Status != lookup.Reopenable {
 		t.Fatalf("the account is %v", info.Status)
 	}
 	s.wantStatus("", "in_")
-	s.check(s.DismissItem(s.ctx, must(billing.ListItems(s.Service))[0].ID()))
+	testkit.NoError(t, s.DismissItem(s.ctx, testkit.Must(billing.ListItems(s.Service))[0].ID()))
 	s.post(invoice)
 	s.wantStatus("", "")
 }
@@ -356,7 +357,7 @@ func TestLedgerIsBounded(t *testing.T) {
 		t.Fatalf("%d payments and %d subscriptions, error %v", len(l.Payments), len(l.Subscriptions), err)
 	}
 	for _, customer := range customers {
-		if found := must(s.Lookup.FindCustomer(s.ctx, customer)); !slices.Equal(found, []mailstore.AccountID{b.id}) {
+		if found := testkit.Must(s.Lookup.FindCustomer(s.ctx, customer)); !slices.Equal(found, []mailstore.AccountID{b.id}) {
 			t.Fatalf("the customer %s finds %v", customer, found)
 		}
 	}
@@ -387,7 +388,7 @@ func TestImportCustomer(t *testing.T) {
 	// A renewal comes between the export from Stripe and the import, and the import is repeated.
 	s.post(anna.renew(now, "large"))
 	for range 2 {
-		must(s.ImportCustomer(s.ctx, row))
+		testkit.Must(s.ImportCustomer(s.ctx, row))
 		s.wantAccount(anna.id, "large", now.Add(30*day), true)
 	}
 	s.wantStatus("", "")
@@ -396,7 +397,7 @@ func TestImportCustomer(t *testing.T) {
 	s.wantError(err, mailstore.ErrExists)
 
 	// A customer's id is enough for the first subscription, but gives an account no second one.
-	must(s.Terms.SetTerms(s.ctx, bo.address, provision.TermsChange{Customer: bo.ID}))
+	testkit.Must(s.Terms.SetTerms(s.ctx, bo.address, provision.TermsChange{Customer: bo.ID}))
 	s.post(bo.renew(now, "small"))
 	bo.Subscription = "sub_other"
 	s.post(bo.renew(now.Add(day), "large"))

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/stripe"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -37,9 +38,7 @@ func TestStoredFormats(t *testing.T) {
 		},
 	} {
 		raw, err := json.Marshal(value)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if got := strings.ReplaceAll(string(raw), date, "T"); got != want {
 			t.Errorf("\n got %s\nwant %s", got, want)
 		}

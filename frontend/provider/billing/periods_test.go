@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/ledger"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
@@ -25,12 +26,12 @@ func (s *shop) runMailedRefund() {
 		s.Fatalf("no command in %q", inbox)
 	}
 	for range 2 {
-		must(s.RefundPayment(s.ctx, command[1], command[2]))
+		testkit.Must(s.RefundPayment(s.ctx, command[1], command[2]))
 	}
 }
 
 func (s *shop) setDate(b buyer, paidUntil time.Time) {
-	must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(paidUntil)}))
+	testkit.Must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(paidUntil)}))
 }
 
 func TestLargerPlanBeginsAtOnceAndSmallerOneWaits(t *testing.T) {
@@ -58,12 +59,12 @@ func TestLargerPlanBeginsAtOnceAndSmallerOneWaits(t *testing.T) {
 func TestUpgradeKeepsLargerOwnQuota(t *testing.T) {
 	s := newShop(t)
 	b := s.subscribe()
-	s.check(s.Commit.ChangeAccount(s.ctx, b.id, func(c *commit.AccountChange) error {
+	testkit.NoError(t, s.Commit.ChangeAccount(s.ctx, b.id, func(c *commit.AccountChange) error {
 		c.QuotaBytes = 5 << 30
 		return nil
 	}))
 	s.post(b.prepay(s.Now(), "large", "cs_1"))
-	if quota := must(s.Lookup.AccountByID(b.id)).QuotaBytes; quota != 5<<30 || s.readTerms(b.id).Plan != "large" {
+	if quota := testkit.Must(s.Lookup.AccountByID(b.id)).QuotaBytes; quota != 5<<30 || s.readTerms(b.id).Plan != "large" {
 		t.Errorf("the account is %s", s.describe(b.id))
 	}
 }
@@ -125,10 +126,10 @@ func TestSecondSubscriptionIsAnnounced(t *testing.T) {
 	s.wantMail(s.root, 1, "cancel "+old.Subscription, old.address)
 	s.wantStatus("", "pay twice: 1")
 	s.post(next.UpdateSubscription(s.Now().Add(10*day), "past_due", false)) // the advice stays the same
-	if doubts := must(s.ReadStatus(s.ctx)).Doubts; len(doubts) != 1 || doubts[0].Subscription != old.Subscription {
+	if doubts := testkit.Must(s.ReadStatus(s.ctx)).Doubts; len(doubts) != 1 || doubts[0].Subscription != old.Subscription {
 		t.Errorf("the status lists %+v", doubts)
 	}
-	s.check(s.DismissItem(s.ctx, old.Subscription))
+	testkit.NoError(t, s.DismissItem(s.ctx, old.Subscription))
 	s.wantStatus("", "")
 }
 
@@ -140,9 +141,9 @@ func TestFigures(t *testing.T) {
 	s.post(late.UpdateSubscription(s.Now(), "past_due", false), canceled.renew(s.Now(), "small"), closed.renew(s.Now(), "small"))
 	s.pass(day)
 	s.signUp()
-	must(s.rules.Closures.CloseOwnAccount(s.ctx, closed.id))
+	testkit.Must(s.rules.Closures.CloseOwnAccount(s.ctx, closed.id))
 	s.post(s.signUp().prepay(s.Now(), "large", "cs_1"), canceled.UpdateSubscription(s.Now(), "active", true))
-	f := must(s.ReadFigures(s.ctx))
+	f := testkit.Must(s.ReadFigures(s.ctx))
 	if !maps.Equal(f.Paying, map[string]int{"small": 2, "large": 1}) || f.New != 1 || f.Canceled != 1 || f.Late != 1 {
 		t.Errorf("the figures are %+v", f)
 	}
@@ -153,7 +154,7 @@ func TestFigures(t *testing.T) {
 
 // rewriteAsFormerVersion drops what version 0.1.0 drops when it changes an account's ledger.
 func (s *shop) rewriteAsFormerVersion(id mailstore.AccountID) {
-	s.check(s.Commit.ChangeAccount(s.ctx, id, func(c *commit.AccountChange) error {
+	testkit.NoError(s.T, s.Commit.ChangeAccount(s.ctx, id, func(c *commit.AccountChange) error {
 		c.Terms.Ledger = lookup.LedgerSummary{}
 		return commit.EditRecord(c, ledger.Record, func(l *json.RawMessage) error {
 			*l = regexp.MustCompile(`,"ordered":"[^"]*"|,"failed":"[^"]*"|,"applied":{[^}]*}`).ReplaceAll(*l, nil)
@@ -211,9 +212,9 @@ func TestLateEventOfAddedAccount(t *testing.T) {
 		added := provision.NewAccount{Address: []string{"anna@example.org", "bo@example.org"}[i], Invite: true, Operator: true}
 		added.Terms = provision.TermsChange{Plan: "small", PaidUntil: formatDay(now.Add(30 * day))}
 		_, _, err := s.rules.Accounts.AddAccount(s.ctx, added)
-		s.check(err)
-		id := must(s.Lookup.AccountByAddress(added.Address)).ID
-		b := buyer{Customer: stripetest.NewSubscriber(must(s.Lookup.DerivePaymentReference(id, added.Address)))}
+		testkit.NoError(t, err)
+		id := testkit.Must(s.Lookup.AccountByAddress(added.Address)).ID
+		b := buyer{Customer: stripetest.NewSubscriber(testkit.Must(s.Lookup.DerivePaymentReference(id, added.Address)))}
 		s.pass(2 * day)
 		s.post(b.checkOut(now.Add(c.paid)), b.renew(now.Add(c.paid), "small"))
 		s.wantAccount(id, "small", now.Add(c.until), true)

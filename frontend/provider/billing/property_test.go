@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 	"altmail.se/altmail/mailstore/lookup"
@@ -135,7 +135,7 @@ func (s *story) playDay() {
 	case s.rng.IntN(150) == 0:
 		paid := s.charges[max(len(s.charges)-1-s.rng.IntN(4), 0)]
 		if paid.isKnown() {
-			must(s.RefundPayment(s.ctx, paid.id, s.buyer.address))
+			testkit.Must(s.RefundPayment(s.ctx, paid.id, s.buyer.address))
 			paid.isRefunded = true
 			s.log = append(s.log, fmt.Sprintf("day %d: refund of %s", s.today, paid.id))
 		}
@@ -233,7 +233,7 @@ func (s *story) checkAccount() {
 func playThreeYears(t *testing.T, seed uint64) {
 	s := &story{shop: newShop(t), rng: rand.New(rand.NewPCG(seed, 0)), arrivals: map[int][]func(){}}
 	s.policy.Schedule = provision.Schedule{}
-	must(s.Plans.SetPlan(s.ctx, "medium", func(p *lookup.Plan) {
+	testkit.Must(s.Plans.SetPlan(s.ctx, "medium", func(p *lookup.Plan) {
 		p.Quota = 3 << 29
 		p.Sale = lookup.Sale{Prices: []string{"price_medium"}, PrepaidID: "plink_medium", PrepaidMonths: 1}
 	}))
@@ -247,7 +247,7 @@ func playThreeYears(t *testing.T, seed uint64) {
 		for _, i := range s.rng.Perm(len(arrivals)) {
 			arrivals[i]()
 		}
-		must(s.sweeper.Sweep(s.ctx))
+		testkit.Must(s.sweeper.Sweep(s.ctx))
 		s.checkAccount()
 		s.store.Advance(day)
 	}
@@ -258,7 +258,7 @@ func TestThreeYearsOfPayments(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			if seed > 0 {
-				slowtest.SkipUnlessEnabled(t)
+				testkit.MarkSlow(t)
 			}
 			playThreeYears(t, seed)
 		})

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -87,9 +88,9 @@ func TestReminderWithoutStripe(t *testing.T) {
 		t.Run("", func(t *testing.T) {
 			s := newShop(t)
 			b := s.signUp()
-			s.check(s.SetSecrets(s.ctx, nil))
+			testkit.NoError(t, s.SetSecrets(s.ctx, nil))
 			s.policy.Provider = provider
-			must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(s.Now())}))
+			testkit.Must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(s.Now())}))
 			s.pass(0)
 			s.wantMail(b.id, 1, want)
 		})
@@ -100,10 +101,10 @@ func TestClosingRenewingAccount(t *testing.T) {
 	s := newShop(t)
 	byUser, byOperator, erased, canceled := s.subscribe(), s.subscribe(), s.subscribe(), s.subscribe()
 	s.post(canceled.DeleteSubscription(s.Now()))
-	must(s.rules.Closures.CloseOwnAccount(s.ctx, byUser.id))
-	notes := must(s.rules.Closures.CloseAccount(s.ctx, byOperator.address, true)).Notes
-	notes = append(notes, must(s.rules.Closures.EraseAccount(s.ctx, erased.address)).Notes...)
-	notes = append(notes, must(s.rules.Closures.CloseAccount(s.ctx, canceled.address, true)).Notes...)
+	testkit.Must(s.rules.Closures.CloseOwnAccount(s.ctx, byUser.id))
+	notes := testkit.Must(s.rules.Closures.CloseAccount(s.ctx, byOperator.address, true)).Notes
+	notes = append(notes, testkit.Must(s.rules.Closures.EraseAccount(s.ctx, erased.address)).Notes...)
+	notes = append(notes, testkit.Must(s.rules.Closures.CloseAccount(s.ctx, canceled.address, true)).Notes...)
 	s.pass(0)
 	if len(notes) != 2 || !strings.Contains(notes[1], "still renews") {
 		t.Errorf("notes %q", notes)
@@ -139,9 +140,9 @@ func TestOffers(t *testing.T) {
 		"former":        {lookup.Terms{Plan: "gone", PaidUntil: now}, "prepay-small subscribe-small prepay-large subscribe-large "},
 	} {
 		got := ""
-		for _, o := range must(s.Plans.DescribeCheckout(s.store.Open(s.root), c.terms)).Offers {
+		for _, o := range testkit.Must(s.Plans.DescribeCheckout(s.store.Open(s.root), c.terms)).Offers {
 			for _, link := range strings.Fields(o.PrepaidURL + " " + o.SubscribeURL) {
-				got += must(url.Parse(link)).Path[1:] + " "
+				got += testkit.Must(url.Parse(link)).Path[1:] + " "
 			}
 		}
 		if got != c.offers {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/export"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -49,13 +50,6 @@ type shop struct {
 	accounts    int
 }
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 func newShop(t *testing.T) *shop { return newShopAtLevel(t, 0) }
 
 // newShopAtLevel returns a shop at a feature level. 0 means the newest.
@@ -77,10 +71,10 @@ func newShopAtLevel(t *testing.T, level uint32) *shop {
 	s.rules = rules
 	s.sweeper = sweep.New(rules, s.Service)
 	s.root = store.AddAccount(postmaster, "secret")
-	s.check(s.Commit.SetPostmaster(s.ctx, s.root))
-	s.check(s.SetSecrets(s.ctx, []string{secret}))
+	testkit.NoError(t, s.Commit.SetPostmaster(s.ctx, s.root))
+	testkit.NoError(t, s.SetSecrets(s.ctx, []string{secret}))
 	for i, name := range []string{"small", "large"} {
-		must(s.Plans.SetPlan(s.ctx, name, func(p *lookup.Plan) {
+		testkit.Must(s.Plans.SetPlan(s.ctx, name, func(p *lookup.Plan) {
 			p.Quota = 1 << (30 + i)
 			p.Sale = lookup.Sale{
 				Prices:        []string{"price_" + name},
@@ -92,13 +86,6 @@ func newShopAtLevel(t *testing.T, level uint32) *shop {
 		}))
 	}
 	return s
-}
-
-func (s *shop) check(err error) {
-	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
 }
 
 func (s *shop) wantError(err, want error) {
@@ -128,8 +115,8 @@ func (s *shop) signUp() buyer {
 	s.accounts++
 	address := fmt.Sprintf("buyer%c%c@example.org", 'a'+s.accounts/8%8, 'a'+s.accounts%8)
 	address = strings.Repeat("x", s.accounts/64) + address
-	id := must(s.trySignUp(address, "192.0.2.1"))
-	return buyer{stripetest.NewSubscriber(must(s.Lookup.DerivePaymentReference(id, address))), id, address}
+	id := testkit.Must(s.trySignUp(address, "192.0.2.1"))
+	return buyer{stripetest.NewSubscriber(testkit.Must(s.Lookup.DerivePaymentReference(id, address))), id, address}
 }
 
 // subscribe makes an account with a subscription to the plan small, which is paid for 30 days.
@@ -179,21 +166,21 @@ func (s *shop) post(events ...[]byte) {
 // heartbeat is measured by the real clock.
 func (s *shop) pass(d time.Duration) {
 	s.store.Advance(d)
-	s.check(s.Commit.AddDomain(s.ctx, "example.org")) // any entry moves the state's time
+	testkit.NoError(s.T, s.Commit.AddDomain(s.ctx, "example.org")) // any entry moves the state's time
 	for range 3 {
-		must(s.sweeper.Sweep(s.ctx))
+		testkit.Must(s.sweeper.Sweep(s.ctx))
 	}
 }
 
 func (s *shop) readTerms(id mailstore.AccountID) lookup.Terms {
-	return must(s.store.Open(id).ReadTerms())
+	return testkit.Must(s.store.Open(id).ReadTerms())
 }
 
 func formatDay(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
 // describe returns all that payments decide about an account.
 func (s *shop) describe(id mailstore.AccountID) string {
-	info := must(s.Lookup.AccountByID(id))
+	info := testkit.Must(s.Lookup.AccountByID(id))
 	t := s.readTerms(id)
 	return fmt.Sprintf("%v %s %dGiB %s renews=%v", info.Status, t.Plan, info.QuotaBytes>>30, formatDay(t.PaidUntil), t.Renews)
 }
@@ -223,13 +210,13 @@ func (s *shop) wantStatus(note, warning string) {
 // readInbox returns the texts of an account's messages.
 func (s *shop) readInbox(id mailstore.AccountID) (texts []string) {
 	a := s.store.Open(id)
-	box := must(a.Mailbox(lookup.Inbox))
+	box := testkit.Must(a.Mailbox(lookup.Inbox))
 	list := func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
 		return v.Messages(box.ID, []mailstore.Range{{First: first, Last: box.UIDNext}}, fn)
 	}
-	s.check(export.ReadMessages(s.ctx, a, list, func(_ *mailstore.Message, b *lookup.Body) error {
-		m := must(mail.ReadMessage(io.NewSectionReader(b, 0, b.Size())))
-		text := must(io.ReadAll(quotedprintable.NewReader(m.Body)))
+	testkit.NoError(s.T, export.ReadMessages(s.ctx, a, list, func(_ *mailstore.Message, b *lookup.Body) error {
+		m := testkit.Must(mail.ReadMessage(io.NewSectionReader(b, 0, b.Size())))
+		text := testkit.Must(io.ReadAll(quotedprintable.NewReader(m.Body)))
 		texts = append(texts, m.Header.Get("Subject")+"\n"+string(text))
 		return nil
 	}))

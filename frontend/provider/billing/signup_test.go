@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
@@ -19,7 +20,7 @@ import (
 
 func (s *shop) wantStatusOf(b buyer, want lookup.Status) {
 	s.Helper()
-	if got := must(s.Lookup.AccountByID(b.id)).Status; got != want {
+	if got := testkit.Must(s.Lookup.AccountByID(b.id)).Status; got != want {
 		s.Fatalf("%s has the status %d, want %d", b.address, got, want)
 	}
 }
@@ -40,14 +41,14 @@ func TestPendingAccountVanishes(t *testing.T) {
 	s.wantStatusOf(idle, lookup.Reopenable)
 	s.pass(time.Minute)
 	s.wantStatusOf(idle, lookup.Closed)
-	must(s.trySignUp(idle.address, "192.0.2.1"))
+	testkit.Must(s.trySignUp(idle.address, "192.0.2.1"))
 
 	s.pass(20*day - time.Minute)
 	s.wantStatusOf(debited, lookup.Reopenable)
 	s.pass(time.Minute)
 	s.wantStatusOf(debited, lookup.Closed)
 	s.wantMail(s.root, 0)
-	if networks := must(s.Lookup.ReadSealedRecord("signups")); len(networks) > 0 {
+	if networks := testkit.Must(s.Lookup.ReadSealedRecord("signups")); len(networks) > 0 {
 		t.Error("the networks of the sign-ups are still stored")
 	}
 }
@@ -62,7 +63,7 @@ func TestOnlyADateOpensPendingAccount(t *testing.T) {
 	_, err := s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{Step: "closed"})
 	s.wantError(err, mailstore.ErrNotPermitted)
 	s.wantStatusOf(b, lookup.Reopenable)
-	must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01", Step: provision.None}))
+	testkit.Must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01", Step: provision.None}))
 	s.wantStatusOf(b, lookup.Active)
 }
 
@@ -80,9 +81,9 @@ func TestPendingAccountAfterRestore(t *testing.T) {
 	s := newShop(t)
 	b := s.signUp()
 	s.incarnation = "restored"
-	s.check(s.rules.Closures.PauseErasure(s.ctx))
+	testkit.NoError(t, s.rules.Closures.PauseErasure(s.ctx))
 	s.pass(40 * day)
-	s.check(s.rules.Closures.ResumeErasure(s.ctx))
+	testkit.NoError(t, s.rules.Closures.ResumeErasure(s.ctx))
 	s.pass(0)
 	s.pass(20 * day)
 	s.wantStatusOf(b, lookup.Reopenable)
@@ -94,7 +95,7 @@ func TestPendingAccountAfterRestore(t *testing.T) {
 func TestPaymentOvertakesErasure(t *testing.T) {
 	s := newShop(t)
 	b := s.subscribe()
-	must(s.rules.Closures.CloseOwnAccount(s.ctx, b.id))
+	testkit.Must(s.rules.Closures.CloseOwnAccount(s.ctx, b.id))
 	s.pass(0)
 	s.store.Advance(8 * day)
 	paid := false
@@ -102,11 +103,11 @@ func TestPaymentOvertakesErasure(t *testing.T) {
 	s.rules.Settings.SyncPolicy = func(context.Context) error {
 		if !paid {
 			paid = true
-			must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01"}))
+			testkit.Must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: "2099-01-01"}))
 		}
 		return nil
 	}
-	must(s.sweeper.Sweep(s.ctx))
+	testkit.Must(s.sweeper.Sweep(s.ctx))
 	if !paid {
 		t.Fatal("the sweep did nothing")
 	}
@@ -139,7 +140,7 @@ func TestSignUpObeysTheRuleForAddresses(t *testing.T) {
 	anna := s.store.AddAccount("anna@example.org", "secret")
 	s.store.AddPrivateAlias(anna, "hidden@example.org")
 	s.store.AddAccount("bo@customer.example", "secret")
-	s.check(s.Commit.EraseAccount(s.ctx, s.store.AddAccount("former@example.org", "secret"), time.Hour))
+	testkit.NoError(t, s.Commit.EraseAccount(s.ctx, s.store.AddAccount("former@example.org", "secret"), time.Hour))
 	for address, want := range map[string]error{
 		"anna@example.org":       provision.ErrNameTaken,
 		"an.na@example.org":      provision.ErrNameTaken,
@@ -157,11 +158,11 @@ func TestSignUpObeysTheRuleForAddresses(t *testing.T) {
 		}
 	}
 
-	s.check(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"))
 	_, err := s.trySignUp("cleo@example.org", "192.0.2.1")
 	s.wantError(err, mailstore.ErrLoginsClosed)
-	s.check(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, ""))
-	s.check(s.Commit.AddAddress(s.ctx, anna, "*@example.org"))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, ""))
+	testkit.NoError(t, s.Commit.AddAddress(s.ctx, anna, "*@example.org"))
 	_, err = s.trySignUp("cleo@example.org", "192.0.2.1")
 	s.wantError(err, provision.ErrSignUpOff)
 	s.wantStatus("", "catch-all")
@@ -179,7 +180,7 @@ func TestNamesCannotBeHoarded(t *testing.T) {
 		s.wantError(err, provision.ErrTooManySignUps)
 	}
 	s.post(first.prepay(s.Now(), "small", "cs_1"))
-	must(s.trySignUp("free@example.org", "192.0.2.200"))
+	testkit.Must(s.trySignUp("free@example.org", "192.0.2.200"))
 
 	// Other networks have filled a carrier, and then the cluster.
 	fill := func(n int, format string) {
@@ -188,12 +189,12 @@ func TestNamesCannotBeHoarded(t *testing.T) {
 			site := netip.MustParsePrefix(fmt.Sprintf(format, i))
 			all = append(all, map[string]any{"account": fmt.Sprint(i + 1), "site": site, "added": s.Now()})
 		}
-		s.check(commit.SetRecord(s.ctx, s.Commit, "signups", all))
+		testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, "signups", all))
 	}
 	fill(50, "2001:db8:%x::/48")
 	_, err := s.trySignUp("cleo@example.org", "2001:db8:ffff::1")
 	s.wantError(err, provision.ErrTooManySignUps)
-	must(s.trySignUp("cleo@example.org", "198.51.100.1"))
+	testkit.Must(s.trySignUp("cleo@example.org", "198.51.100.1"))
 	fill(1000, "2001:db8:%x::/48")
 	_, err = s.trySignUp("dan@example.org", "203.0.113.1")
 	s.wantError(err, provision.ErrTooManySignUps)
@@ -201,5 +202,5 @@ func TestNamesCannotBeHoarded(t *testing.T) {
 
 	// No account was ever made for these, so they end soon.
 	s.pass(3 * time.Minute)
-	must(s.trySignUp("dan@example.org", "203.0.113.1"))
+	testkit.Must(s.trySignUp("dan@example.org", "203.0.113.1"))
 }

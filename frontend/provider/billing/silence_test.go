@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/stripe"
@@ -17,7 +18,7 @@ func (s *shop) importTwice(objects ...[]byte) {
 	s.Helper()
 	for range 2 {
 		for _, object := range objects {
-			must(s.ImportObject(s.ctx, object))
+			testkit.Must(s.ImportObject(s.ctx, object))
 		}
 	}
 }
@@ -50,7 +51,7 @@ func TestBrokenWebhookRestrictsNobody(t *testing.T) {
 	s.importTwice(byList.ListSubscription("active", true, describeMonth(start.Add(90*day), "large")))
 	end := start.Add(120 * day)
 	for range 2 {
-		must(s.ImportCustomer(s.ctx, billing.Customer{
+		testkit.Must(s.ImportCustomer(s.ctx, billing.Customer{
 			Address: byLine.address, Plan: "small", PaidUntil: formatDay(end), Subscription: byLine.Subscription,
 		}))
 	}
@@ -77,8 +78,8 @@ func TestOperatorDecidesAboutSilence(t *testing.T) {
 	s.wantMail(failed.id, 1, "needs payment") // the webhook works, so only the others wait
 	s.wantMail(dismissed.id, 0)
 
-	s.check(s.DismissItem(s.ctx, dismissed.Subscription))
-	must(s.Terms.SetTerms(s.ctx, ended.address, provision.TermsChange{Renews: new(false)}))
+	testkit.NoError(t, s.DismissItem(s.ctx, dismissed.Subscription))
+	testkit.Must(s.Terms.SetTerms(s.ctx, ended.address, provision.TermsChange{Renews: new(false)}))
 	s.setDate(postponed, s.Now().Add(10*day))
 	s.pass(0)
 	s.wantStatus("", "")
@@ -103,12 +104,12 @@ func TestListsAndInvoicesCountOnce(t *testing.T) {
 	s.wantAccount(b.id, "small", month.End, true)
 
 	// An old list undoes neither a refund nor a cancellation.
-	must(s.RefundPayment(s.ctx, month.ID, b.address))
+	testkit.Must(s.RefundPayment(s.ctx, month.ID, b.address))
 	s.post(b.UpdateSubscription(s.Now(), "active", true))
 	s.importTwice(list)
 	s.wantAccount(b.id, "small", month.Start, false)
 
-	if notes := must(s.ImportObject(s.ctx, list)); len(notes) != 1 {
+	if notes := testkit.Must(s.ImportObject(s.ctx, list)); len(notes) != 1 {
 		t.Errorf("the list disagrees with an event, and the notes are %q", notes)
 	}
 
@@ -137,11 +138,11 @@ func TestOldFileUndoesNoCorrection(t *testing.T) {
 	s := newShop(t)
 	line := billing.Customer{Address: "anna@example.org", Plan: "small", PaidUntil: formatDay(s.Now().Add(20 * day))}
 	id := s.store.AddAccount(line.Address, "secret")
-	must(s.ImportCustomer(s.ctx, line))
+	testkit.Must(s.ImportCustomer(s.ctx, line))
 	for _, days := range []time.Duration{20, 400, 10} {
 		date := s.Now().Add(days * day)
-		must(s.Terms.SetTerms(s.ctx, line.Address, provision.TermsChange{Plan: "large", PaidUntil: formatDay(date)}))
-		must(s.ImportCustomer(s.ctx, line))
+		testkit.Must(s.Terms.SetTerms(s.ctx, line.Address, provision.TermsChange{Plan: "large", PaidUntil: formatDay(date)}))
+		testkit.Must(s.ImportCustomer(s.ctx, line))
 		s.wantAccount(id, "large", date, false)
 	}
 }
@@ -163,7 +164,7 @@ func TestListedFailurePaysNothing(t *testing.T) {
 
 // makeLostBuyer returns a buyer whose account the cluster does not know, as after a restore.
 func (s *shop) makeLostBuyer(address string) buyer {
-	reference := must(s.Lookup.DerivePaymentReference(commit.NewAccountID(), address))
+	reference := testkit.Must(s.Lookup.DerivePaymentReference(commit.NewAccountID(), address))
 	return buyer{Customer: stripetest.NewSubscriber(reference), address: address}
 }
 
@@ -171,38 +172,38 @@ func TestRestoreKeepsNewCustomers(t *testing.T) {
 	s := newShop(t)
 	now := s.Now()
 	cleo, dan, taken := s.makeLostBuyer("cleo@example.org"), s.makeLostBuyer("dan@example.org"), s.makeLostBuyer(postmaster)
-	s.check(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, "restore"))
 	s.incarnation = "restored"
 	events := [][]byte{cleo.renew(now, "large"), cleo.checkOut(now), dan.prepay(now, "small", "cs_dan")}
 	s.importTwice(events...)
-	s.check(s.SetSecrets(s.ctx, []string{secret}))
+	testkit.NoError(t, s.SetSecrets(s.ctx, []string{secret}))
 	s.post(taken.prepay(now, "small", "cs_taken"))
 	s.incarnation = "restored again"
 	if status := s.sendSigned(events[0]); status != 503 {
 		t.Errorf("a secret from before the restore gets %d", status)
 	}
-	s.check(commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, ""))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, lookup.RecordLoginsClosed, ""))
 	s.pass(25 * day)
 
-	for _, item := range must(s.ReadStatus(s.ctx)).Items {
+	for _, item := range testkit.Must(s.ReadStatus(s.ctx)).Items {
 		if (item.ID() == "cs_taken") != (item.Address == postmaster) {
 			t.Errorf("the status lists %+v", item)
 		}
 	}
-	s.check(s.DismissItem(s.ctx, "cs_taken"))
+	testkit.NoError(t, s.DismissItem(s.ctx, "cs_taken"))
 	for _, name := range []string{"cleo", "dan"} {
 		_, err := s.Lookup.Route(s.ctx, name, "example.org")
 		s.wantError(err, lookup.ErrPaymentWaits)
 		_, err = s.trySignUp(name+"@example.org", "192.0.2.1")
 		s.wantError(err, provision.ErrNameTaken)
 	}
-	s.check(s.AssignItem(s.ctx, s.findItem("in_"), cleo.address))
-	s.check(s.AssignItem(s.ctx, "cs_dan", dan.address))
+	testkit.NoError(t, s.AssignItem(s.ctx, s.findItem("in_"), cleo.address))
+	testkit.NoError(t, s.AssignItem(s.ctx, "cs_dan", dan.address))
 	s.post(events...)
 	s.post(dan.prepay(now, "small", "cs_again")) // with the link of the lost account
 	s.wantStatus("", "")
-	s.wantAccount(must(s.Lookup.AccountByAddress(cleo.address)).ID, "large", now.Add(30*day), true)
-	s.wantAccount(must(s.Lookup.AccountByAddress(dan.address)).ID, "small", now.AddDate(2, 0, -1), false)
+	s.wantAccount(testkit.Must(s.Lookup.AccountByAddress(cleo.address)).ID, "large", now.Add(30*day), true)
+	s.wantAccount(testkit.Must(s.Lookup.AccountByAddress(dan.address)).ID, "small", now.AddDate(2, 0, -1), false)
 }
 
 func TestLatePaymentBringsBackOnlyAnExpiredSignUp(t *testing.T) {
@@ -210,11 +211,11 @@ func TestLatePaymentBringsBackOnlyAnExpiredSignUp(t *testing.T) {
 	expired, erased := s.signUp(), s.signUp()
 	late, copied := expired.prepay(s.Now(), "small", "cs_late"), erased.prepay(s.Now(), "small", "cs_copied")
 	s.post(copied)
-	must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
+	testkit.Must(s.rules.Closures.EraseAccount(s.ctx, erased.address))
 	s.pass(2 * day)
 	s.wantStatusOf(expired, lookup.Closed)
 	s.post(late, copied)
-	s.check(s.AssignItem(s.ctx, "cs_late", expired.address))
+	testkit.NoError(t, s.AssignItem(s.ctx, "cs_late", expired.address))
 	_, err := s.Lookup.AccountByAddress(erased.address)
 	s.wantError(err, mailstore.ErrNoAddress)
 }
@@ -224,19 +225,19 @@ func TestRefundOfLostAccountFreesItsAddress(t *testing.T) {
 	b := s.makeLostBuyer("cleo@example.org")
 	s.post(b.prepay(s.Now(), "small", "cs_1"), b.RefundCharge("pi_cs_1", s.Now()))
 	s.wantMail(s.root, 1, "billing dismiss cs_1")
-	s.check(s.DismissItem(s.ctx, "cs_1"))
+	testkit.NoError(t, s.DismissItem(s.ctx, "cs_1"))
 	s.pass(0)
 	s.pass(22 * day)
-	must(s.trySignUp(b.address, "192.0.2.1"))
+	testkit.Must(s.trySignUp(b.address, "192.0.2.1"))
 }
 
 // No event reaches an account that only looks erased, so it must not wait for one.
 func TestConcealedAccountAwaitsNoRenewal(t *testing.T) {
 	s := newShop(t)
 	b := s.subscribe()
-	must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(s.Now().Add(-90 * day)), Step: "closed"}))
+	testkit.Must(s.Terms.SetTerms(s.ctx, b.address, provision.TermsChange{PaidUntil: formatDay(s.Now().Add(-90 * day)), Step: "closed"}))
 	s.pass(0)
-	s.check(s.Commit.ChangeTerms(s.ctx, b.id, func(t *lookup.Terms) error {
+	testkit.NoError(t, s.Commit.ChangeTerms(s.ctx, b.id, func(t *lookup.Terms) error {
 		t.Closure.Concealed = true // as by a preservation, which ends before the next sweep
 		return nil
 	}))
@@ -244,7 +245,7 @@ func TestConcealedAccountAwaitsNoRenewal(t *testing.T) {
 	s.wantStatus("", "")
 	s.pass(0)
 	s.pass(10 * day)
-	if status := must(s.Lookup.AccountByID(b.id)).Status; status == lookup.Reopenable {
+	if status := testkit.Must(s.Lookup.AccountByID(b.id)).Status; status == lookup.Reopenable {
 		t.Error("the account is not erased after its preservation")
 	}
 }

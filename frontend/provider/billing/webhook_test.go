@@ -9,14 +9,15 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 )
 
 func TestEventReplacesDamagedTimeOfLastEvent(t *testing.T) {
 	s := newShop(t)
-	s.check(commit.SetRecord(s.ctx, s.Commit, "billing/last-event", "damaged"))
+	testkit.NoError(t, commit.SetRecord(s.ctx, s.Commit, "billing/last-event", "damaged"))
 	s.subscribe()
-	if last := must(s.ReadFigures(s.ctx)).LastEvent; s.Now().Sub(last) > time.Hour {
+	if last := testkit.Must(s.ReadFigures(s.ctx)).LastEvent; s.Now().Sub(last) > time.Hour {
 		t.Errorf("the last event was at %v", last)
 	}
 }

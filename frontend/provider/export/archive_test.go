@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -30,56 +31,50 @@ func (hook hookedWriter) Write(p []byte) (int, error) { hook(); return len(p), n
 
 func TestWriteArchive(t *testing.T) {
 	st, ctx := storetest.New(t), t.Context()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})})
 	s := New(rules, access.New(rules, nil, st.Now), nil)
 	anna, bo := st.Account("anna@example.org", "pw"), st.Account("bo@example.org", "pw")
 	fill := func(name string, n int, text string) mailstore.MailboxID {
 		box, err := st.Commit.Create(ctx, anna, name, 0)
-		must(err)
+		testkit.NoError(t, err)
 		for i := 0; i < n; {
 			var msgs []commit.AppendMessage
 			for ; i < n && len(msgs) < 200; i++ {
 				m, err := ingest.Message(fmt.Appendf(nil, "Subject: number %d\r\n\r\n%s", i+1, text))
-				must(err)
+				testkit.NoError(t, err)
 				msgs = append(msgs, commit.AppendMessage{Message: m, Placement: commit.Placement{Flags: mailstore.FlagFlagged, Keywords: []string{"$Work"}}})
 			}
 			_, err = st.Commit.Append(ctx, anna, box, msgs, 0)
-			must(err)
+			testkit.NoError(t, err)
 		}
 		return box
 	}
 	quotes := strings.Repeat(">", 100_000)
 	shared := fill("Skräp post", 1, "From here\r\n"+quotes+"From there\r\n"+strings.Repeat("x", 64<<10)+"From within")
 	fill(`../..\up`, 1, "outside")
-	must(s.Mailboxes.SetUndeleteTime(ctx, anna, new(time.Hour)))
+	testkit.NoError(t, s.Mailboxes.SetUndeleteTime(ctx, anna, new(time.Hour)))
 	fill("Gone", 501, "deleted")
-	must(st.Commit.Delete(ctx, anna, "Gone"))
+	testkit.NoError(t, st.Commit.Delete(ctx, anna, "Gone"))
 	st.Commit.NewDriver().Step(ctx) // hides some of its messages
-	must(st.Commit.SetACL(ctx, anna, shared, bo.ID(), commit.Set, mailstore.RightLookup))
-	must(st.Commit.PutScript(ctx, anna, "../rules", []byte("keep;")))
-	must(st.Commit.SetForward(ctx, "anna@example.org", []string{"anna@example.net"}))
-	must(s.Audit.Write(ctx, audit.Event{Who: audit.Who{User: "operator-name"}, Verb: "account passwd", Account: anna.ID()}))
-	must(s.Audit.Write(ctx, audit.Event{Verb: "former owner", Account: bo.ID(), Object: "anna@example.org"}))
+	testkit.NoError(t, st.Commit.SetACL(ctx, anna, shared, bo.ID(), commit.Set, mailstore.RightLookup))
+	testkit.NoError(t, st.Commit.PutScript(ctx, anna, "../rules", []byte("keep;")))
+	testkit.NoError(t, st.Commit.SetForward(ctx, "anna@example.org", []string{"anna@example.net"}))
+	testkit.NoError(t, s.Audit.Write(ctx, audit.Event{Who: audit.Who{User: "operator-name"}, Verb: "account passwd", Account: anna.ID()}))
+	testkit.NoError(t, s.Audit.Write(ctx, audit.Event{Verb: "former owner", Account: bo.ID(), Object: "anna@example.org"}))
 	for id, to := range map[mailstore.AccountID]string{anna.ID(): "friend@example.net", bo.ID(): "stranger@example.net"} {
 		out := &commit.Outgoing{Account: id, Envelope: mailstore.Envelope{To: []mailstore.Addressee{{Address: to}}}}
 		_, _, err := st.Commit.Send(ctx, commit.NewOp(), &commit.Message{Raw: []byte("Subject: x\r\n\r\n")}, out, nil)
-		must(errors.Join(err, out.Err))
+		testkit.NoError(t, errors.Join(err, out.Err))
 	}
 
 	var archive bytes.Buffer
-	must(s.WriteArchive(ctx, anna, &archive))
+	testkit.NoError(t, s.WriteArchive(ctx, anna, &archive))
 	z, err := zip.NewReader(bytes.NewReader(archive.Bytes()), int64(archive.Len()))
-	must(err)
+	testkit.NoError(t, err)
 	files := map[string]string{}
 	for _, f := range z.File {
 		b, err := fs.ReadFile(z, f.Name)
-		must(err)
+		testkit.NoError(t, err)
 		if files[f.Name] = string(b); strings.HasSuffix(f.Name, ".json") && !json.Valid(b) {
 			t.Errorf("%s is no JSON: %s", f.Name, b)
 		}
@@ -115,16 +110,16 @@ func TestWriteArchive(t *testing.T) {
 	}
 
 	_, _, err = st.Commit.LockAccount(ctx, anna.ID(), []byte("pw"))
-	must(err)
+	testkit.NoError(t, err)
 	anna = st.Open(anna.ID())
 	if err := s.WriteArchive(ctx, anna, io.Discard); !errors.Is(err, mailstore.ErrLocked) {
 		t.Errorf("without the lock key: %v", err)
 	}
 	login, err := st.Lookup.Credentials(anna)
-	must(err)
+	testkit.NoError(t, err)
 	key, err := login.LockKey([]byte("pw"))
-	must(err)
+	testkit.NoError(t, err)
 	anna, err = anna.With(key)
-	must(err)
-	must(s.WriteArchive(ctx, anna, io.Discard))
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.WriteArchive(ctx, anna, io.Discard))
 }

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -23,28 +24,28 @@ import (
 
 func (f *exportFixture) findMailbox(name string) mailstore.MailboxID {
 	box, err := f.account.Mailbox(name)
-	f.must(err)
+	testkit.NoError(f.t, err)
 	return box.ID
 }
 
 func (f *exportFixture) moveAll(from, to string) {
 	all := []mailstore.Range{{First: 1, Last: math.MaxUint32}}
 	_, err := f.service.Commit.Copy(f.t.Context(), f.account, f.findMailbox(from), all, f.findMailbox(to), true)
-	f.must(err)
+	testkit.NoError(f.t, err)
 }
 
 // destroyMailbox deletes a mailbox beyond undelete, and with it all recoverable mail.
 func (f *exportFixture) destroyMailbox(name string) {
 	ctx := f.t.Context()
-	f.must(f.service.Mailboxes.SetUndeleteTime(ctx, f.account, new(time.Duration(0))))
-	f.must(f.service.Commit.Delete(ctx, f.account, name))
-	f.must(f.service.Commit.FinishPurges(ctx, f.account))
+	testkit.NoError(f.t, f.service.Mailboxes.SetUndeleteTime(ctx, f.account, new(time.Duration(0))))
+	testkit.NoError(f.t, f.service.Commit.Delete(ctx, f.account, name))
+	testkit.NoError(f.t, f.service.Commit.FinishPurges(ctx, f.account))
 }
 
 func (f *exportFixture) preserveAccount() {
 	until := time.Now().AddDate(0, 1, 0).Format(time.DateOnly)
 	_, err := f.service.Preservations.PreserveAccount(f.t.Context(), f.account.Address(), until, "order 17")
-	f.must(err)
+	testkit.NoError(f.t, err)
 }
 
 // downloadDuring calls change while a download writes Junk, which comes after Archive and before Kept.
@@ -53,9 +54,9 @@ func (f *exportFixture) downloadDuring(change func()) map[string]int {
 	noise := make([]byte, 4*archiveBuffer)
 	rand.Read(noise)
 	m, err := ingest.Message(fmt.Appendf(nil, "Subject: large\r\n\r\n%x\r\n", noise))
-	f.must(err)
+	testkit.NoError(f.t, err)
 	_, err = f.service.Commit.Append(f.t.Context(), f.account, f.findMailbox("Junk"), []commit.AppendMessage{{Message: m}}, 0)
-	f.must(err)
+	testkit.NoError(f.t, err)
 
 	var archive bytes.Buffer
 	hook := hookedWriter(func() {
@@ -63,13 +64,13 @@ func (f *exportFixture) downloadDuring(change func()) map[string]int {
 			change()
 		}
 	})
-	f.must(f.service.WriteArchive(f.t.Context(), f.account, io.MultiWriter(hook, &archive)))
+	testkit.NoError(f.t, f.service.WriteArchive(f.t.Context(), f.account, io.MultiWriter(hook, &archive)))
 	z, err := zip.NewReader(bytes.NewReader(archive.Bytes()), int64(archive.Len()))
-	f.must(err)
+	testkit.NoError(f.t, err)
 	counts := map[string]int{}
 	for _, file := range z.File {
 		text, err := fs.ReadFile(z, file.Name)
-		f.must(err)
+		testkit.NoError(f.t, err)
 		if n := bytes.Count(text, []byte("From: sender")); n > 0 {
 			counts[file.Name] = n
 		}
@@ -80,7 +81,7 @@ func (f *exportFixture) downloadDuring(change func()) map[string]int {
 // exportDuring runs the operator's WriteData, and calls change before each file. It returns all texts.
 func (f *exportFixture) exportDuring(limit Limit, change func(file string)) (string, error) {
 	inv, err := TakeInventory(f.account, limit)
-	f.must(err)
+	testkit.NoError(f.t, err)
 	var all strings.Builder
 	_, err = f.service.WriteData(f.t.Context(), inv, func(name string) (io.Writer, error) {
 		change(name)
@@ -98,13 +99,17 @@ var harmlessChanges = map[string]func(*exportFixture){
 		f.moveAll("Kept", "Sent")
 		f.moveAll("Sent", "New")
 	},
-	"rename": func(f *exportFixture) { f.must(f.service.Commit.Rename(f.t.Context(), f.account, "Kept", "A")) },
-	"delete": func(f *exportFixture) { f.must(f.service.Commit.Delete(f.t.Context(), f.account, "Kept")) },
+	"rename": func(f *exportFixture) {
+		testkit.NoError(f.t, f.service.Commit.Rename(f.t.Context(), f.account, "Kept", "A"))
+	},
+	"delete": func(f *exportFixture) {
+		testkit.NoError(f.t, f.service.Commit.Delete(f.t.Context(), f.account, "Kept"))
+	},
 	"undelete": func(f *exportFixture) {
 		all, err := f.account.ListDeletions()
-		f.must(err)
+		testkit.NoError(f.t, err)
 		_, err = f.service.Commit.Undelete(f.t.Context(), f.account, all)
-		f.must(err)
+		testkit.NoError(f.t, err)
 	},
 }
 
@@ -173,7 +178,7 @@ func TestSteadyArrivalsDoNotFail(t *testing.T) {
 		}
 		f.fillMailbox(rand.Text())
 	})
-	f.must(err)
+	testkit.NoError(t, err)
 }
 
 func TestEndOfPreservationFailsExport(t *testing.T) {
@@ -182,7 +187,7 @@ func TestEndOfPreservationFailsExport(t *testing.T) {
 	f.destroyMailbox("Kept")
 	_, err := f.exportDuring(Limit{}, func(file string) {
 		if file == "account.json" {
-			f.must(f.service.Preservations.EndPreservation(t.Context(), f.account.Address(), "withdrawn"))
+			testkit.NoError(t, f.service.Preservations.EndPreservation(t.Context(), f.account.Address(), "withdrawn"))
 		}
 	})
 	if !errors.Is(err, errPreservationEnded) {
@@ -196,10 +201,10 @@ func TestInventoriesShareMemory(t *testing.T) {
 	var running []*download
 	for i, most := range []int{inventoryPool / 2, inventoryPool / 4} {
 		d, err := pool.beginArchive(mailstore.AccountID(i))
-		f.must(err)
+		testkit.NoError(t, err)
 		running = append(running, d)
 		for range 1 + most/inventoryStep {
-			f.must(d.reserveMemory(inventoryStep))
+			testkit.NoError(t, d.reserveMemory(inventoryStep))
 		}
 	}
 	for _, d := range running {
@@ -207,7 +212,7 @@ func TestInventoriesShareMemory(t *testing.T) {
 			t.Errorf("an inventory beyond its share: %v", err)
 		}
 	}
-	f.must(f.service.WriteArchive(t.Context(), f.account, io.Discard))
+	testkit.NoError(t, f.service.WriteArchive(t.Context(), f.account, io.Discard))
 	for _, d := range running {
 		d.endArchive()
 	}
@@ -219,10 +224,10 @@ func TestInventoriesShareMemory(t *testing.T) {
 func TestKeywordSetsNeedLittleMemory(t *testing.T) {
 	f := newExportFixture(t)
 	d, err := f.service.archives.beginArchive(1)
-	f.must(err)
+	testkit.NoError(t, err)
 	defer d.endArchive()
 	inv, err := takeInventory(f.account, Limit{}, d)
-	f.must(err)
+	testkit.NoError(t, err)
 	var names []string
 	for i := range 1000 {
 		names = append(names, fmt.Sprintf("%0250d", i))
@@ -230,12 +235,12 @@ func TestKeywordSetsNeedLittleMemory(t *testing.T) {
 	var folder Folder
 	content := inv.deleted[0].entries[0].content
 	for i := range 950 {
-		f.must(inv.addEntry(&folder, &mailstore.Message{UID: mailstore.UID(i), Content: content, Keywords: names[i : i+50]}))
+		testkit.NoError(t, inv.addEntry(&folder, &mailstore.Message{UID: mailstore.UID(i), Content: content, Keywords: names[i : i+50]}))
 	}
 	if pooled := f.service.archives.pooled; pooled > 0 {
 		t.Errorf("a small inventory takes %d bytes from the pool", pooled)
 	}
-	f.must(inv.ReadFolder(t.Context(), folder, func(m *mailstore.Message, _ *lookup.Body) error {
+	testkit.NoError(t, inv.ReadFolder(t.Context(), folder, func(m *mailstore.Message, _ *lookup.Body) error {
 		if !slices.Equal(m.Keywords, names[m.UID:m.UID+50]) {
 			return fmt.Errorf("message %d has other keywords", m.UID)
 		}
@@ -246,20 +251,20 @@ func TestKeywordSetsNeedLittleMemory(t *testing.T) {
 func TestDeletingOtherMailCausesNoScan(t *testing.T) {
 	f := newExportFixture(t)
 	m, err := ingest.Message([]byte("Message-ID: <1@example.org>\r\n\r\nx\r\n"))
-	f.must(err)
+	testkit.NoError(t, err)
 	_, err = f.service.Commit.Append(t.Context(), f.account, f.findMailbox("Junk"), []commit.AppendMessage{{Message: m}}, 0)
-	f.must(err)
+	testkit.NoError(t, err)
 	f.preserveAccount()
 	d, err := f.service.archives.beginArchive(1)
-	f.must(err)
+	testkit.NoError(t, err)
 	defer d.endArchive()
 	inv, err := takeInventory(f.account, Limit{}, d)
-	f.must(err)
+	testkit.NoError(t, err)
 	junk := inv.Mailboxes[slices.IndexFunc(inv.Mailboxes, func(box Folder) bool { return box.Name == "Junk" })]
 	discard := func(*mailstore.Message, *lookup.Body) error { return nil }
 
 	f.destroyMailbox("Kept")
-	f.must(inv.ReadFolder(t.Context(), junk, discard))
+	testkit.NoError(t, inv.ReadFolder(t.Context(), junk, discard))
 	if inv.preserved.Messages > 0 {
 		t.Error("the preserved mail was scanned")
 	}
@@ -267,7 +272,7 @@ func TestDeletingOtherMailCausesNoScan(t *testing.T) {
 	f.fillMailbox("Last")
 	f.moveAll("Junk", "Last")
 	f.destroyMailbox("Last")
-	f.must(inv.ReadFolder(t.Context(), junk, discard))
+	testkit.NoError(t, inv.ReadFolder(t.Context(), junk, discard))
 	if !inv.hasGaps {
 		t.Error("a preserved message was read")
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -29,13 +30,6 @@ type exportFixture struct {
 	account *lookup.Account
 }
 
-func (f *exportFixture) must(err error) {
-	f.t.Helper()
-	if err != nil {
-		f.t.Fatal(err)
-	}
-}
-
 func newExportFixture(t *testing.T) *exportFixture {
 	st := storetest.NewWith(t, storetest.Options{TraceFor: func() time.Duration { return time.Hour }})
 	log := st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
@@ -44,31 +38,31 @@ func newExportFixture(t *testing.T) *exportFixture {
 	ctx, anna := t.Context(), st.Account("anna@example.org", "pw")
 	f := &exportFixture{t: t, service: s, account: anna}
 
-	f.must(s.Mailboxes.SetUndeleteTime(ctx, anna, new(time.Hour)))
+	testkit.NoError(t, s.Mailboxes.SetUndeleteTime(ctx, anna, new(time.Hour)))
 	kept := f.fillMailbox("Kept")
 	f.fillMailbox("Gone")
-	f.must(st.Commit.Delete(ctx, anna, "Gone"))
-	f.must(st.Commit.PutScript(ctx, anna, "rules", []byte("keep; # secret script")))
+	testkit.NoError(t, st.Commit.Delete(ctx, anna, "Gone"))
+	testkit.NoError(t, st.Commit.PutScript(ctx, anna, "rules", []byte("keep; # secret script")))
 	for _, box := range []mailstore.MailboxID{0, kept} {
 		comment := commit.MetadataChange{Name: "/private/comment", Value: []byte("secret annotation")}
 		_, err := st.Commit.SetMetadata(ctx, anna, box, []commit.MetadataChange{comment})
-		f.must(err)
+		testkit.NoError(t, err)
 	}
 	_, err := s.Addresses.SetAlias(ctx, anna.Address(), new("secret note"), nil)
-	f.must(err)
-	f.must(log.Write(ctx, audit.Event{Verb: "account passwd", Account: anna.ID()}))
+	testkit.NoError(t, err)
+	testkit.NoError(t, log.Write(ctx, audit.Event{Verb: "account passwd", Account: anna.ID()}))
 
 	out := &commit.Outgoing{Account: anna.ID()}
 	out.Envelope.To = []mailstore.Addressee{{Address: "friend@example.net"}}
 	_, _, err = st.Commit.Send(ctx, commit.NewOp(), &commit.Message{Raw: []byte("Subject: secret\r\n\r\n")}, out, nil)
-	f.must(errors.Join(err, out.Err))
+	testkit.NoError(t, errors.Join(err, out.Err))
 	refusal := commit.Traced{Account: anna.ID(), Ring: mailstore.RingRefused, TraceEvent: mailstore.TraceEvent{
 		Time:    st.Now().UnixMilli(),
 		Outcome: mailstore.TraceRefused,
 		To:      []string{anna.Address()},
 		Detail:  "secret reason",
 	}}
-	f.must(st.Commit.AddTrace(ctx, commit.NewOp(), []commit.Traced{refusal}))
+	testkit.NoError(t, st.Commit.AddTrace(ctx, commit.NewOp(), []commit.Traced{refusal}))
 	return f
 }
 
@@ -76,20 +70,20 @@ func newExportFixture(t *testing.T) *exportFixture {
 // ends of 2020-03-02 (UTC), written in zones where it was another day.
 func (f *exportFixture) fillMailbox(name string) mailstore.MailboxID {
 	box, err := f.service.Commit.Create(f.t.Context(), f.account, name, 0)
-	f.must(err)
+	testkit.NoError(f.t, err)
 	for i, text := range []string{
 		"2020-03-02T01:59:59+02:00", "2020-03-01T19:00:00-05:00", "2020-03-03T01:59:59+02:00", "2020-03-02T19:00:00-05:00",
 	} {
 		date, err := time.Parse(time.RFC3339, text)
-		f.must(err)
+		testkit.NoError(f.t, err)
 		m, err := ingest.Message(fmt.Appendf(nil, "received: by a\r\nReceived: by b\r\nFrom: sender%d@example.net\r\n"+
 			"Subject: secret\r\n subject\r\nTo: a@example.org,\r\n b@example.org\r\nThread-Topic: secret\r\n\r\n"+
 			"Cc: secret body\r\n", i+1))
-		f.must(err)
+		testkit.NoError(f.t, err)
 		placement := commit.Placement{Flags: mailstore.FlagSeen, InternalDate: date}
 		_, err = f.service.Commit.Append(f.t.Context(), f.account, box,
 			[]commit.AppendMessage{{Message: m, Placement: placement}}, 0)
-		f.must(err)
+		testkit.NoError(f.t, err)
 	}
 	return box
 }
@@ -97,15 +91,15 @@ func (f *exportFixture) fillMailbox(name string) mailstore.MailboxID {
 // exportFiles returns the files of an export by name.
 func (f *exportFixture) exportFiles(since, until string, metadataOnly bool) map[string]*strings.Builder {
 	limit, err := ParseLimit(since, until, metadataOnly)
-	f.must(err)
+	testkit.NoError(f.t, err)
 	files := map[string]*strings.Builder{}
 	inv, err := TakeInventory(f.account, limit)
-	f.must(err)
+	testkit.NoError(f.t, err)
 	_, err = f.service.WriteData(f.t.Context(), inv, func(name string) (io.Writer, error) {
 		files[name] = &strings.Builder{}
 		return files[name], nil
 	})
-	f.must(err)
+	testkit.NoError(f.t, err)
 	return files
 }
 
@@ -187,18 +181,18 @@ var hostileHeaders = []struct{ name, raw, want string }{
 func TestMetadataOfHostileHeaders(t *testing.T) {
 	f := newExportFixture(t)
 	box, err := f.service.Commit.Create(t.Context(), f.account, "Hostile", 0)
-	f.must(err)
+	testkit.NoError(t, err)
 	for i, c := range hostileHeaders {
 		m, err := ingest.Message([]byte(c.raw))
-		f.must(err)
+		testkit.NoError(t, err)
 		date := time.Date(2019, 1, 1+i, 0, 0, 0, 0, time.UTC)
 		_, err = f.service.Commit.Append(t.Context(), f.account, box,
 			[]commit.AppendMessage{{Message: m, Placement: commit.Placement{InternalDate: date}}}, 0)
-		f.must(err)
+		testkit.NoError(t, err)
 
 		day := date.Format(time.DateOnly)
 		var got []struct{ Header map[string][]string }
-		f.must(json.Unmarshal([]byte(f.exportFiles(day, day, true)[metadataFile].String()), &got))
+		testkit.NoError(t, json.Unmarshal([]byte(f.exportFiles(day, day, true)[metadataFile].String()), &got))
 		if len(got) != 1 || fmt.Sprint(got[0].Header) != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
@@ -241,7 +235,7 @@ func TestExportOfMetadata(t *testing.T) {
 		Header        map[string][]string
 	}
 	var got []described
-	f.must(json.Unmarshal([]byte(files[metadataFile].String()), &got))
+	testkit.NoError(t, json.Unmarshal([]byte(files[metadataFile].String()), &got))
 	header := map[string][]string{
 		"Received": {"by a", "by b"},
 		"From":     {"sender4@example.net"},

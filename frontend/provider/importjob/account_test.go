@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -18,7 +19,7 @@ func TestFullAccountPauses(t *testing.T) {
 	for i, size := range []int{200_000, 33_000, 33_000, 33_000} {
 		f.messages[i].raw += strings.Repeat("x", size)
 	}
-	w.check(w.Commit.SetQuota(t.Context(), w.id, 100_000, 0))
+	testkit.NoError(t, w.Commit.SetQuota(t.Context(), w.id, 100_000, 0))
 	w.start()
 	w.awaitState(Paused, ReasonFull)
 	w.expectMail("Work", "a", "b") // the third would leave no room for new mail
@@ -28,7 +29,7 @@ func TestFullAccountPauses(t *testing.T) {
 	if stats := w.ReadStats(); stats != (Stats{Paused: 1}) || w.old.countCommands("LOGIN") != 1 {
 		t.Errorf("the paused import is counted as %+v, or has connected again", stats)
 	}
-	w.check(w.Commit.SetQuota(t.Context(), w.id, 150_000, 0))
+	testkit.NoError(t, w.Commit.SetQuota(t.Context(), w.id, 150_000, 0))
 	w.expectFinish(3, 0, 1)
 	w.expectNotices(2, "larger than your account")
 }
@@ -39,14 +40,14 @@ func TestRestrictionsPause(t *testing.T) {
 			var reserve atomic.Uint64
 			w := newWorldWith(t, storetest.Options{AccountLimit: func(cluster.GroupID) uint64 { return reserve.Load() }})
 			setStep := func(step lookup.Step) {
-				w.check(w.Commit.ChangeTerms(t.Context(), w.id, func(terms *lookup.Terms) error {
+				testkit.NoError(t, w.Commit.ChangeTerms(t.Context(), w.id, func(terms *lookup.Terms) error {
 					terms.Unpaid.Step = step
 					return nil
 				}))
 			}
 			restrict := map[Reason]func(){
 				ReasonUnpaid:    func() { setStep(lookup.StepReadOnly) },
-				ReasonSuspended: func() { w.check(w.Accounts.SuspendAccount(t.Context(), anna, true)) },
+				ReasonSuspended: func() { testkit.NoError(t, w.Accounts.SuspendAccount(t.Context(), anna, true)) },
 				ReasonDisk:      func() { reserve.Store(1) },
 			}[why]
 			subjects, release := w.startAndHold()
@@ -58,7 +59,7 @@ func TestRestrictionsPause(t *testing.T) {
 			w.expectMail("Work", subjects[:before]...)
 
 			setStep(lookup.StepNone)
-			w.check(w.Accounts.ResumeAccount(t.Context(), anna, true))
+			testkit.NoError(t, w.Accounts.ResumeAccount(t.Context(), anna, true))
 			reserve.Store(0)
 			w.expectFinish(250, 0, 0)
 			restrict()
@@ -76,20 +77,20 @@ func TestPasswordIsErased(t *testing.T) {
 		why   Reason
 		end   func(*world)
 	}{
-		"cancel":  {Canceled, "", func(w *world) { w.check(w.CancelImport(w.Context(), w.id)) }},
-		"close":   {Canceled, ReasonClosed, func(w *world) { must(w.Closures.CloseAccount(w.Context(), anna, true)) }},
-		"erase":   {"", "", func(w *world) { w.check(w.Commit.EraseAccount(w.Context(), w.id, 0)) }},
+		"cancel":  {Canceled, "", func(w *world) { testkit.NoError(t, w.CancelImport(w.Context(), w.id)) }},
+		"close":   {Canceled, ReasonClosed, func(w *world) { testkit.Must(w.Closures.CloseAccount(w.Context(), anna, true)) }},
+		"erase":   {"", "", func(w *world) { testkit.NoError(t, w.Commit.EraseAccount(w.Context(), w.id, 0)) }},
 		"restore": {Failed, ReasonRestored, func(w *world) { w.restores.Add(1) }},
 		"age":     {Failed, ReasonTooSlow, func(w *world) { w.store.Advance(maxAge) }},
 		"theft": {Canceled, ReasonReclaimed, func(w *world) {
-			w.check(w.Commit.RevokePassword(w.Context(), w.open(), must(w.Lookup.Credentials(w.open()))))
+			testkit.NoError(t, w.Commit.RevokePassword(w.Context(), w.open(), testkit.Must(w.Lookup.Credentials(w.open()))))
 		}},
 		"restore of a closed account": {Failed, ReasonRestored, func(w *world) {
-			must(w.Closures.CloseAccount(w.Context(), anna, true))
+			testkit.Must(w.Closures.CloseAccount(w.Context(), anna, true))
 			w.restores.Add(1)
 		}},
 		"long pause": {Failed, ReasonSuspended, func(w *world) {
-			w.check(w.Accounts.SuspendAccount(w.Context(), anna, true))
+			testkit.NoError(t, w.Accounts.SuspendAccount(w.Context(), anna, true))
 			w.awaitState(Paused, ReasonSuspended)
 			w.store.Advance(maxPause)
 		}},
@@ -114,7 +115,7 @@ func TestRestoreVoidsTheHistory(t *testing.T) {
 	w := newWorld(t)
 	w.old.addMail("Work", "kept", "lost")
 	w.runImport(2, 0, 0)
-	w.check(w.Commit.RemoveAtOnce(t.Context(), w.open(), w.findBox("Work").ID, []mailstore.UID{2}))
+	testkit.NoError(t, w.Commit.RemoveAtOnce(t.Context(), w.open(), w.findBox("Work").ID, []mailstore.UID{2}))
 	w.restores.Add(1)
 	w.runImport(1, 1, 0)
 	w.expectMail("Work", "kept", "lost")
@@ -125,7 +126,7 @@ func TestAccountIsLockedMeanwhile(t *testing.T) {
 	w.byOperator = true // a lock replaces the credential, which ends an import of the user
 	_, release := w.startAndHold()
 	_, _, err := w.Commit.LockAccount(t.Context(), w.id, []byte("secret"))
-	w.check(err)
+	testkit.NoError(t, err)
 	release()
 	w.expectFinish(250, 0, 0)
 	w.old.addMail("Work", "new").validity++
@@ -149,15 +150,15 @@ func TestImportWaitsForTheUpgrade(t *testing.T) {
 func TestNewPasswordEndsOnlyTheUsersImport(t *testing.T) {
 	w := newWorld(t)
 	w.start()
-	must(w.Commit.AddAppPassword(t.Context(), w.open(), must(w.Lookup.Credentials(w.open())), nil, "phone", nil))
+	testkit.Must(w.Commit.AddAppPassword(t.Context(), w.open(), testkit.Must(w.Lookup.Credentials(w.open())), nil, "phone", nil))
 	w.expectFinish(0, 0, 0)
 
 	w.start()
-	w.check(w.Commit.SetPassword(t.Context(), w.id, []byte("second")))
+	testkit.NoError(t, w.Commit.SetPassword(t.Context(), w.id, []byte("second")))
 	w.awaitState(Canceled, ReasonNewPassword)
 
 	w.byOperator = true
 	w.start()
-	w.check(w.Commit.SetPassword(t.Context(), w.id, []byte("third")))
+	testkit.NoError(t, w.Commit.SetPassword(t.Context(), w.id, []byte("third")))
 	w.expectFinish(0, 0, 0)
 }

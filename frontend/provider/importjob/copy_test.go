@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -37,10 +38,10 @@ func TestFoldersFlagsAndDates(t *testing.T) {
 	if m.Flags != mailstore.FlagSeen|mailstore.FlagFlagged || !slices.Equal(m.Keywords, []string{"work"}) || !hasDate {
 		t.Errorf("the copy is %+v", m)
 	}
-	if names := must(w.open().Subscriptions()); !slices.Contains(names, "Köp/2020") {
+	if names := testkit.Must(w.open().Subscriptions()); !slices.Contains(names, "Köp/2020") {
 		t.Errorf("the subscriptions are %q", names)
 	}
-	if aging := must(w.Lookup.FindOldest(w.open().Group(), w.id, mailstore.UseTrash)); aging.Oldest.Before(began) {
+	if aging := testkit.Must(w.Lookup.FindOldest(w.open().Group(), w.id, mailstore.UseTrash)); aging.Oldest.Before(began) {
 		t.Errorf("the expiry of Trash counts from %v", aging.Oldest)
 	}
 }
@@ -52,10 +53,10 @@ func TestSecondRunRespectsTheUsersChanges(t *testing.T) {
 	w.old.addMail("Gone", "gone")
 	w.runImport(5, 0, 0)
 	w.moveMail("INBOX", "Archive", mailstore.UIDSet{{First: 1, Last: 1}})
-	w.check(w.Commit.RemoveAtOnce(t.Context(), w.open(), w.findBox("INBOX").ID, []mailstore.UID{2}))
-	w.check(w.Commit.Rename(t.Context(), w.open(), "Work", "Job"))
-	w.check(w.Commit.Delete(t.Context(), w.open(), "Gone"))
-	w.check(w.Commit.PurgeDeleted(t.Context(), w.open()))
+	testkit.NoError(t, w.Commit.RemoveAtOnce(t.Context(), w.open(), w.findBox("INBOX").ID, []mailstore.UID{2}))
+	testkit.NoError(t, w.Commit.Rename(t.Context(), w.open(), "Work", "Job"))
+	testkit.NoError(t, w.Commit.Delete(t.Context(), w.open(), "Gone"))
+	testkit.NoError(t, w.Commit.PurgeDeleted(t.Context(), w.open()))
 
 	w.old.addMail("Work", "new")
 	before := w.old.countCommands("BODY.PEEK")
@@ -68,7 +69,7 @@ func TestSecondRunRespectsTheUsersChanges(t *testing.T) {
 
 	again := request
 	again.Again = true
-	w.check(w.StartImport(t.Context(), w.id, again))
+	testkit.NoError(t, w.StartImport(t.Context(), w.id, again))
 	w.expectFinish(2, 4, 0)
 	w.expectMail("INBOX", "kept", "deleted")
 }
@@ -105,11 +106,11 @@ func TestChangesAtTheSource(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
-			w.check(w.Commit.SetUndeleteTime(t.Context(), w.open(), new(day)))
+			testkit.NoError(t, w.Commit.SetUndeleteTime(t.Context(), w.open(), new(day)))
 			w.old.addMail("Work", "a", "a", "b")
 			w.runImport(3, 0, 0)
 			w.moveMail("Work", "Archive", mailstore.UIDSet{{First: 1, Last: 1}})
-			w.check(w.Commit.RemoveAtOnce(t.Context(), w.open(), w.findBox("Work").ID, []mailstore.UID{3}))
+			testkit.NoError(t, w.Commit.RemoveAtOnce(t.Context(), w.open(), w.findBox("Work").ID, []mailstore.UID{3}))
 			c.change(w.old)
 			w.runImport(1, c.known, 0)
 		})
@@ -216,13 +217,13 @@ func TestLostAnswers(t *testing.T) {
 
 func TestAfterAnImportByTheOperator(t *testing.T) {
 	w := newWorld(t)
-	w.check(w.Commit.BeginImport(t.Context(), w.open(), "maildir", false))
-	must(w.Commit.Adopt(t.Context(), w.open(), w.findBox("INBOX").ID, commit.Adoption{UIDValidity: 7, UIDNext: 50}))
+	testkit.NoError(t, w.Commit.BeginImport(t.Context(), w.open(), "maildir", false))
+	testkit.Must(w.Commit.Adopt(t.Context(), w.open(), w.findBox("INBOX").ID, commit.Adoption{UIDValidity: 7, UIDNext: 50}))
 	w.appendMail("INBOX", "a")
 	w.old.addMail("INBOX", "a", "b")
 	w.runImport(1, 1, 0)
 	w.expectMail("INBOX", "a", "b")
-	w.check(w.Commit.BeginImport(t.Context(), w.open(), "maildir", false))
+	testkit.NoError(t, w.Commit.BeginImport(t.Context(), w.open(), "maildir", false))
 }
 
 func TestReportListsWhatIsLeftOut(t *testing.T) {
@@ -306,13 +307,13 @@ func TestOddNamesAndDates(t *testing.T) {
 
 func TestMessageIsRescuedFromTheOldSpam(t *testing.T) {
 	w := newWorld(t)
-	w.check(w.Commit.SetUndeleteTime(t.Context(), w.open(), new(day)))
+	testkit.NoError(t, w.Commit.SetUndeleteTime(t.Context(), w.open(), new(day)))
 	spam := w.old.addMail("Spam", "expired", "rescued", "rescued twice", "spam")
 	spam.attribute = `\Junk`
 	w.runImport(4, 0, 0)
 	junk := w.findBox("Junk").ID
-	w.check(w.Commit.RemoveAtOnce(t.Context(), w.open(), junk, []mailstore.UID{1}))
-	must(w.Commit.Copy(t.Context(), w.open(), junk, mailstore.UIDSet{{First: 3, Last: 3}}, w.findBox("Sent").ID, false))
+	testkit.NoError(t, w.Commit.RemoveAtOnce(t.Context(), w.open(), junk, []mailstore.UID{1}))
+	testkit.Must(w.Commit.Copy(t.Context(), w.open(), junk, mailstore.UIDSet{{First: 3, Last: 3}}, w.findBox("Sent").ID, false))
 
 	spam.messages = spam.messages[3:]
 	w.old.addMail("INBOX", "expired", "rescued", "rescued twice")
@@ -328,7 +329,7 @@ func TestNewMailDoesNotFollowIntoTrash(t *testing.T) {
 	w.old.addMail("Work", "old")
 	w.old.addMail("Trash/Plans", "old plan")
 	w.runImport(2, 0, 0)
-	w.check(w.Commit.Rename(t.Context(), w.open(), "Work", "Trash/Work"))
+	testkit.NoError(t, w.Commit.Rename(t.Context(), w.open(), "Work", "Trash/Work"))
 	w.old.addMail("Work", "new")
 	w.old.addMail("Trash/Plans", "new plan")
 	w.runImport(2, 2, 0)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 )
@@ -73,7 +74,7 @@ func TestFailuresBeforeLoginLookAlike(t *testing.T) {
 				return w.old.dial(ctx, network, server)
 			}
 			w.old.replaceAnswer("STARTTLS", "", "NO never")
-			w.check(w.StartImport(t.Context(), w.id, Request{Server: server, User: "anna", Password: oldPassword}))
+			testkit.NoError(t, w.StartImport(t.Context(), w.id, Request{Server: server, User: "anna", Password: oldPassword}))
 			w.awaitState(Failed, ReasonUnreachable)
 			if dials.Load() != 1 || w.old.countCommands("LOGIN") != 0 {
 				t.Errorf("%d connections had the commands %q", dials.Load(), w.old.commands)
@@ -85,7 +86,7 @@ func TestFailuresBeforeLoginLookAlike(t *testing.T) {
 func TestStartTLS(t *testing.T) {
 	w := newWorld(t)
 	w.old.addMail("INBOX", "a")
-	w.check(w.StartImport(t.Context(), w.id, Request{Server: oldHost + ":143", User: "anna", Password: oldPassword}))
+	testkit.NoError(t, w.StartImport(t.Context(), w.id, Request{Server: oldHost + ":143", User: "anna", Password: oldPassword}))
 	w.expectFinish(1, 0, 0)
 	if w.old.commands[0] != "STARTTLS" {
 		t.Errorf("the commands are %q", w.old.commands)
@@ -95,11 +96,11 @@ func TestStartTLS(t *testing.T) {
 func TestGuessesAreLimited(t *testing.T) {
 	w := newWorld(t)
 	for i := range startsInDay / 2 {
-		w.check(w.StartImport(t.Context(), w.id, Request{Server: oldHost, User: fmt.Sprint(i), Password: oldPassword + "!", Again: true}))
+		testkit.NoError(t, w.StartImport(t.Context(), w.id, Request{Server: oldHost, User: fmt.Sprint(i), Password: oldPassword + "!", Again: true}))
 		w.awaitState(Failed, ReasonPassword)
 		w.replaceRunner(w.cfg)
 		w.start()
-		w.check(w.CancelImport(t.Context(), w.id))
+		testkit.NoError(t, w.CancelImport(t.Context(), w.id))
 	}
 	w.expectNotices(startsInDay/2, "refused the address or the password")
 	err := w.StartImport(t.Context(), w.id, request)
@@ -171,7 +172,7 @@ func TestEndlessAnswers(t *testing.T) {
 			})
 			w.start()
 			if c.endsByTraffic {
-				w.check(w.changeRecord(t.Context(), w.id, func(r *record) error {
+				testkit.NoError(t, w.changeRecord(t.Context(), w.id, func(r *record) error {
 					r.Work.Received = maxTraffic - largest
 					return nil
 				}))
@@ -189,7 +190,7 @@ func TestLargeImportWaitsForMemory(t *testing.T) {
 	w.cfg.Memory = 4 * ownMemory
 	w.cfg.MessageSize = func() int64 { return 2 * ownMemory }
 	w.replaceRunner(w.cfg)
-	w.check(w.memory.Acquire(t.Context(), w.cfg.Memory))
+	testkit.NoError(t, w.memory.Acquire(t.Context(), w.cfg.Memory))
 	w.old.addMail("INBOX", "small")
 	w.runImport(1, 0, 0)
 	w.old.addMail("Work", "large").messages[0].raw += strings.Repeat("x", ownMemory)
@@ -213,7 +214,7 @@ func TestSlowImportsBlockNobody(t *testing.T) {
 			w.stepUntil("an import beside the slow ones", func() bool { return w.readRecord().State == Finished })
 		}
 		id := w.store.AddAccount(fmt.Sprintf("slow%d@example.org", i), "secret")
-		w.check(w.StartImport(t.Context(), id, Request{Server: oldHost, User: "slow", Password: oldPassword}))
+		testkit.NoError(t, w.StartImport(t.Context(), id, Request{Server: oldHost, User: "slow", Password: oldPassword}))
 		w.stepUntil("a slow import", func() bool { return w.old.countCommands("slow") == i+1 })
 	}
 	w.start()
@@ -256,7 +257,7 @@ func TestConditions(t *testing.T) {
 			t.Fatalf("after %d failures: %v", i, w.ListConditions())
 		}
 		w.id = w.store.AddAccount(fmt.Sprintf("user%d@example.org", i), "secret")
-		w.check(w.StartImport(t.Context(), w.id, Request{Server: "other.example.com", User: "a", Password: "b"}))
+		testkit.NoError(t, w.StartImport(t.Context(), w.id, Request{Server: "other.example.com", User: "a", Password: "b"}))
 		w.awaitState(Failed, ReasonUnreachable)
 	}
 	if !hasCondition() {

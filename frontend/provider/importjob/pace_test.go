@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestRepeatsAreBounded(t *testing.T) {
@@ -46,7 +47,7 @@ func TestSavesArePaced(t *testing.T) {
 				return ""
 			})
 			w.start()
-			w.check(w.changeRecord(t.Context(), w.id, func(r *record) error {
+			testkit.NoError(t, w.changeRecord(t.Context(), w.id, func(r *record) error {
 				r.Sources = append(r.Sources, large)
 				return nil
 			}))
@@ -60,7 +61,7 @@ func TestSavesArePaced(t *testing.T) {
 				w.stepUntil("a turn", func() bool { return len(w.workers) > 0 })
 				w.running.Wait()
 				if cancels {
-					w.check(w.CancelImport(t.Context(), w.id))
+					testkit.NoError(t, w.CancelImport(t.Context(), w.id))
 					w.start()
 				}
 			}
@@ -78,12 +79,12 @@ func TestScansArePaced(t *testing.T) {
 	w.old.addMail("Work", listSubjects(100)...)
 	w.runImport(100, 0, 0)
 	w.start()
-	turn := must(w.claimTurn(t.Context(), w.id))
+	turn := testkit.Must(w.claimTurn(t.Context(), w.id))
 	turn.budget = w.newBudget(t.Context(), func(error) {}, w.id, new(uint64))
 	defer turn.budget.releaseResources()
 	before := w.readRecord().DebtEnds
-	w.check(turn.takeInventory(t.Context()))
-	w.check(turn.saveProgress(t.Context()))
+	testkit.NoError(t, turn.takeInventory(t.Context()))
+	testkit.NoError(t, turn.saveProgress(t.Context()))
 	if cost := w.readRecord().DebtEnds.Sub(before); cost < 100*scanCost {
 		t.Errorf("the scan has cost %v", cost)
 	}

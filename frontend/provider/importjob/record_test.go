@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestStoredFormat(t *testing.T) {
@@ -24,10 +24,10 @@ func TestStoredFormat(t *testing.T) {
 		DebtEnds: at,
 		Findings: findings{[]byte("\x78\x9c\x4b\x04\x00\x00\x62\x00\x62"), "- Remark.\n", 2, true},
 	}
-	if lines := must(r.Findings.readOmissions()); lines != "a" {
+	if lines := testkit.Must(r.Findings.readOmissions()); lines != "a" {
 		t.Errorf("the omissions are %q", lines)
 	}
-	goldentest.Check(t, "testdata/record.json", append(must(json.MarshalIndent(r, "", "\t")), '\n'))
+	testkit.CheckGolden(t, "testdata/record.json", append(testkit.Must(json.MarshalIndent(r, "", "\t")), '\n'))
 	if origin := inbox.deriveOrigin(9); origin != 0x0001_00000009 {
 		t.Errorf("the origin is %x", origin)
 	}
@@ -42,8 +42,8 @@ func TestLargestRecordFits(t *testing.T) {
 		lines = append(lines, rand.Text()+rand.Text()+rand.Text()+rand.Text()+rand.Text())
 		r.Findings.addRemark("<<<<<<<<")
 	}
-	w.check(r.Findings.setOmissions(lines))
-	if !strings.HasSuffix(must(r.Findings.readOmissions()), " more.\n") || r.Findings.MoreRemarks == 0 {
+	testkit.NoError(t, r.Findings.setOmissions(lines))
+	if !strings.HasSuffix(testkit.Must(r.Findings.readOmissions()), " more.\n") || r.Findings.MoreRemarks == 0 {
 		t.Error("the lists do not say that they are cut")
 	}
 	for i := range 4 {
@@ -55,7 +55,7 @@ func TestLargestRecordFits(t *testing.T) {
 			r.Sources[0].Folders[hashName(fmt.Sprint(j))] = folder{math.MaxUint16, most, most, done, most}
 		}
 		r.trimSources()
-		w.check(w.changeRecord(t.Context(), w.id, func(stored *record) error {
+		testkit.NoError(t, w.changeRecord(t.Context(), w.id, func(stored *record) error {
 			*stored = r
 			return nil
 		}))

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestThrottledImportTriesAgain(t *testing.T) {
@@ -39,7 +41,7 @@ func TestThrottledImportTriesAgain(t *testing.T) {
 // refuseUIDs gives an answer to each request for the body of a message in a range of UIDs.
 func (o *oldServer) refuseUIDs(first, last int, answer string) {
 	isRefused := func(word string) bool {
-		uid := must(strconv.Atoi(word))
+		uid := testkit.Must(strconv.Atoi(word))
 		return first <= uid && uid <= last
 	}
 	o.setHook(func(_ net.Conn, command string) string {

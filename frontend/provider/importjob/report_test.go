@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // The messages are copied in an earlier turn than the one that reports.
@@ -51,7 +53,7 @@ func TestNewPasswordIsReported(t *testing.T) {
 	w.old.addMail("INBOX", "a", "empty", "refused").messages[1].raw = ""
 	w.old.refuseUIDs(5, 5, "NO [UNAVAILABLE] later")
 	w.runFirstTurn()
-	w.check(w.Commit.SetPassword(t.Context(), w.id, []byte("second")))
+	testkit.NoError(t, w.Commit.SetPassword(t.Context(), w.id, []byte("second")))
 	w.awaitState(Canceled, ReasonNewPassword)
 	w.expectNotices(1, ReasonNewPassword.Explain(), "NOT all here", "Start the import again", "Copied: 1", "it is empty")
 }
@@ -60,7 +62,7 @@ func TestLockIsReported(t *testing.T) {
 	w := newWorld(t)
 	w.start()
 	_, _, err := w.Commit.LockAccount(t.Context(), w.id, []byte("secret"))
-	w.check(err)
+	testkit.NoError(t, err)
 	w.awaitState(Canceled, ReasonNewPassword)
 	if n := w.findBox("INBOX").Exists; n != 1 {
 		t.Errorf("the INBOX has %d messages, want the notice", n)

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -21,7 +21,7 @@ const (
 	oldPassword = "former-secret"
 )
 
-var oldCertificate = certtest.New(oldHost)
+var oldCertificate = testkit.NewCertificate(oldHost)
 
 // oldServer is an IMAP server whose answers a test can replace. It fails the test at any command
 // that could change its mail.

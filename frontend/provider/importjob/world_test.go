@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/provision/provisiontest"
@@ -50,20 +50,13 @@ type world struct {
 	byOperator bool
 }
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 func newWorld(t *testing.T) *world { return newWorldWith(t, storetest.Options{}) }
 
 // newWorldWith also checks at the end that the log has nothing about the old account.
 func newWorldWith(t *testing.T, options storetest.Options) *world {
 	t.Parallel()
 	w := &world{T: t, store: storetest.NewWith(t, options), old: &oldServer{t: t}}
-	w.check(w.store.Commit.SetPostmaster(t.Context(), w.store.AddAccount("postmaster@example.org", "secret")))
+	testkit.NoError(t, w.store.Commit.SetPostmaster(t.Context(), w.store.AddAccount("postmaster@example.org", "secret")))
 	w.id = w.store.AddAccount(anna, "secret")
 	w.old.addMail("INBOX")
 	var log bytes.Buffer
@@ -96,33 +89,26 @@ func (w *world) replaceRunner(cfg Config) {
 	w.Cleanup(w.Runner.StopTurns)
 }
 
-func (w *world) check(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
-}
-
 func (w *world) open() *lookup.Account { return w.store.Open(w.id) }
 
-func (w *world) findBox(name string) mailstore.Mailbox { return must(w.open().Mailbox(name)) }
+func (w *world) findBox(name string) mailstore.Mailbox { return testkit.Must(w.open().Mailbox(name)) }
 
 func (w *world) readRecord() record {
-	return must(lookup.PeekAccountRecord[record](w.Lookup, w.id, recordName))
+	return testkit.Must(lookup.PeekAccountRecord[record](w.Lookup, w.id, recordName))
 }
 
 func (w *world) start() {
 	w.Helper()
 	q := request
 	q.ByOperator = w.byOperator
-	w.check(w.StartImport(w.Context(), w.id, q))
+	testkit.NoError(w, w.StartImport(w.Context(), w.id, q))
 }
 
 // stepUntil runs the job. While no turn works, it lets the time pass that the import waits for.
 func (w *world) stepUntil(what string, isMet func() bool) {
 	w.Helper()
-	waittest.Until(w.T, time.Minute, what, func() bool {
-		w.check(w.Step(w.Context()))
+	testkit.WaitUntil(w.T, time.Minute, what, func() bool {
+		testkit.NoError(w, w.Step(w.Context()))
 		if isMet() {
 			return true
 		}
@@ -145,7 +131,7 @@ func (w *world) awaitState(state State, why Reason) Status {
 	if r.State != state || r.Reason != why {
 		w.Fatalf("the import is %+v, want %s for the reason %q", r.Status, state, string(why))
 	}
-	if stored := must(json.Marshal(r)); bytes.Contains(stored, []byte(oldPassword)) != r.IsActive() {
+	if stored := testkit.Must(json.Marshal(r)); bytes.Contains(stored, []byte(oldPassword)) != r.IsActive() {
 		w.Fatalf("the record is %s", stored)
 	}
 	return r.Status
@@ -168,7 +154,7 @@ func (w *world) runImport(copied, known, leftOut int) {
 func (w *world) listMessages(box string) (messages []mailstore.Message) {
 	v := w.open().Read()
 	defer v.Close()
-	w.check(v.Messages(w.findBox(box).ID, allUIDs, func(m *mailstore.Message) error {
+	testkit.NoError(w, v.Messages(w.findBox(box).ID, allUIDs, func(m *mailstore.Message) error {
 		kept := *m
 		kept.Keywords = slices.Clone(m.Keywords)
 		messages = append(messages, kept)
@@ -181,12 +167,12 @@ func (w *world) listMessages(box string) (messages []mailstore.Message) {
 func (w *world) readMail(box string) (subjects, notices []string) {
 	a := w.open()
 	for _, m := range w.listMessages(box) {
-		body := must(a.OpenWholeBody(w.Context(), must(a.ReadContent(m.Content))))
-		parsed := must(mail.ReadMessage(io.NewSectionReader(body, 0, int64(m.Size))))
+		body := testkit.Must(a.OpenWholeBody(w.Context(), testkit.Must(a.ReadContent(m.Content))))
+		parsed := testkit.Must(mail.ReadMessage(io.NewSectionReader(body, 0, int64(m.Size))))
 		if parsed.Header.Get("Auto-Submitted") == "" {
 			subjects = append(subjects, parsed.Header.Get("Subject"))
 		} else {
-			notices = append(notices, string(must(io.ReadAll(quotedprintable.NewReader(parsed.Body)))))
+			notices = append(notices, string(testkit.Must(io.ReadAll(quotedprintable.NewReader(parsed.Body)))))
 		}
 		body.Close()
 	}
@@ -215,13 +201,13 @@ func (w *world) expectNotices(count int, texts ...string) {
 }
 
 func (w *world) appendMail(box, subject string) {
-	m := commit.AppendMessage{Message: must(ingest.Message([]byte(composeMessage(subject))))}
+	m := commit.AppendMessage{Message: testkit.Must(ingest.Message([]byte(composeMessage(subject))))}
 	m.InternalDate = time.Now()
-	must(w.Commit.Append(w.Context(), w.open(), w.findBox(box).ID, []commit.AppendMessage{m}, 0))
+	testkit.Must(w.Commit.Append(w.Context(), w.open(), w.findBox(box).ID, []commit.AppendMessage{m}, 0))
 }
 
 func (w *world) moveMail(from, to string, uids mailstore.UIDSet) {
-	must(w.Commit.Copy(w.Context(), w.open(), w.findBox(from).ID, uids, w.findBox(to).ID, true))
+	testkit.Must(w.Commit.Copy(w.Context(), w.open(), w.findBox(from).ID, uids, w.findBox(to).ID, true))
 }
 
 func listSubjects(n int) (subjects []string) {

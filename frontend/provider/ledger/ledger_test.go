@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -256,9 +257,7 @@ func TestLedgersOfFormerVersionKeepPlanAndDate(t *testing.T) {
 		},
 	} {
 		var a account
-		if err := json.Unmarshal([]byte(c.stored), &a); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, json.Unmarshal([]byte(c.stored), &a))
 		a.Adopt(Entitlement{c.plan, findDay(c.until)}, findTime(100), plans)
 		if got := a.describe(100); got != fmt.Sprint(c.plan, " ", c.until) {
 			t.Errorf("%s: the account has %q", name, got)
@@ -311,9 +310,7 @@ func TestPrepaidPeriodEndsInItsMonth(t *testing.T) {
 		{"2028-02-29", 12, "2029-02-28"},
 	} {
 		var start lookup.Day
-		if err := start.UnmarshalText([]byte(c.start)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, start.UnmarshalText([]byte(c.start)))
 		if got := findLastDay(start, c.months).String(); got != c.want {
 			t.Errorf("%d months from %s end on %s, want %s", c.months, c.start, got, c.want)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -18,9 +19,7 @@ func TestUserSeesOnlyOwnMail(t *testing.T) {
 	s, ctx := New(Config{Lookup: stack.Lookup, Commit: stack.Commit}), t.Context()
 	anna, bo := stack.Account("anna@example.org", "password"), stack.Account("bo@example.org", "password")
 	m, err := ingest.Message([]byte("Subject: Hello\r\n\r\nText.\r\n"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, to := range []string{"first@far.example", "second@far.example"} {
 		out := &commit.Outgoing{Account: anna.ID(), Envelope: mailstore.Envelope{From: anna.Address(), To: []mailstore.Addressee{{Address: to}}}}
 		if _, errs, err := s.Commit.Send(ctx, commit.NewOp(), &m, out, []commit.Recipient{{Account: bo.ID()}}); errors.Join(err, errs[0]) != nil {

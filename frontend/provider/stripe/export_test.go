@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/stripe"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
 )
@@ -42,9 +43,7 @@ func TestReadExport(t *testing.T) {
 
 func TestEveryFormOfSubscriptionMeansTheSame(t *testing.T) {
 	export, err := stripe.ReadDashboardExport(strings.NewReader(dashboardExport))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	want := stripe.Event{
 		Kind: stripe.Listing, ID: "sub_1", Object: "sub_1", Subscription: "sub_1", Customer: "cus_1",
 		Created: now, Paid: true, Lines: []stripe.Line{{Price: "price_1", Start: now, End: later}},

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/provider/export"
@@ -221,7 +221,7 @@ func TestPreservationRefusesWhatWouldVoidIt(t *testing.T) {
 
 // If the mail group has missed the preservation, the next leader's driver copies it.
 func TestDriverCopiesPreservation(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	s := newShop(t)
 	group := s.Store.Solo(s.ReadInfo(s.Anna).Group)
 	group.Unavailable(true)

@@ -15,7 +15,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/queue/refusal"
 )
@@ -51,7 +51,7 @@ func TestGolden(t *testing.T) {
 	} {
 		got, path := Compose(r), "testdata/"+name+".eml"
 		check(t, r)
-		goldentest.Check(t, path, got)
+		testkit.CheckGolden(t, path, got)
 	}
 }
 

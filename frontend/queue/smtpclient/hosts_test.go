@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestRetriesReachEveryHost(t *testing.T) {
@@ -172,7 +174,7 @@ func TestDeadDomainsAreNoBlockedPort(t *testing.T) {
 	w.mx[0].listener.Close()
 	sendTo(30, doubtAfter)
 	check("no witness works", false)
-	serve(t, must(net.Listen("tcp", w.mx[2].listener.Addr().String())), script{})
+	serve(t, testkit.Must(net.Listen("tcp", w.mx[2].listener.Addr().String())), script{})
 	check("the port is open again", true)
 }
 

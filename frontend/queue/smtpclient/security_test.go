@@ -25,7 +25,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const mx1 = "mx1.example.net"
@@ -35,7 +35,7 @@ func reissue(old, parent *tls.Certificate, change func(*x509.Certificate)) *tls.
 	template := *old.Leaf
 	template.RawSubject = nil
 	change(&template)
-	return new(certtest.Sign(&template, parent, old.PrivateKey.(crypto.Signer)))
+	return new(testkit.SignCertificate(&template, parent, old.PrivateKey.(crypto.Signer)))
 }
 
 // negativeSerial edits the bytes, because package x509 does not create such a certificate.
@@ -59,7 +59,7 @@ func TestOpportunistic(t *testing.T) {
 	old, picky := serving(cert), serving(cert)
 	old.MinVersion, old.MaxVersion = tls.VersionTLS10, tls.VersionTLS10
 	picky.ClientAuth = tls.RequireAnyClientCert
-	curious, ancient := serving(cert), serving(&tls.Certificate{PrivateKey: must(rsa.GenerateKey(rand.Reader, 1024))})
+	curious, ancient := serving(cert), serving(&tls.Certificate{PrivateKey: testkit.Must(rsa.GenerateKey(rand.Reader, 1024))})
 	curious.ClientAuth = tls.RequestClientCert
 	ancient.MaxVersion, ancient.CipherSuites = tls.VersionTLS12, []uint16{tls.TLS_RSA_WITH_AES_128_CBC_SHA256}
 	ancient.Certificates[0].Leaf = &x509.Certificate{}

@@ -18,17 +18,10 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
 
 // issue makes a certificate for names, or an authority if there is no parent.
 func issue(parent *tls.Certificate, valid time.Duration, names ...string) *tls.Certificate {
@@ -36,7 +29,7 @@ func issue(parent *tls.Certificate, valid time.Duration, names ...string) *tls.C
 		Subject: pkix.Name{CommonName: rand.Text()}, DNSNames: names, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 		NotBefore: time.Now().Add(-48 * time.Hour), NotAfter: time.Now().Add(valid), IsCA: parent == nil, BasicConstraintsValid: true,
 	}
-	return new(certtest.Issue(template, parent))
+	return new(testkit.IssueCertificate(template, parent))
 }
 
 const day = 24 * time.Hour
@@ -248,7 +241,7 @@ func listenAll(n int) ([]net.Listener, error) {
 func newWorld(t testing.TB, scripts ...script) *world {
 	w := &world{t: t, dns: dnstest.Start(t, "")}
 	w.cfg = Config{
-		Hostname: "out.example.org", Resolver: must(dns.New(w.dns.Addr)), LoopbackOnly: true,
+		Hostname: "out.example.org", Resolver: testkit.Must(dns.New(w.dns.Addr)), LoopbackOnly: true,
 		Roots: certPool([]*x509.Certificate{trusted.Leaf}),
 		Observe: func(s TLSSession) {
 			w.mu.Lock()
@@ -260,7 +253,7 @@ func newWorld(t testing.TB, scripts ...script) *world {
 	for try := 0; err != nil && try < 20; try++ {
 		listeners, err = listenAll(len(scripts))
 	}
-	for i, l := range must(listeners, err) {
+	for i, l := range testkit.Must(listeners, err) {
 		w.mx = append(w.mx, serve(t, l, scripts[i]))
 		w.cfg.Port = w.mx[0].port
 		w.dns.Add(fmt.Sprintf("example.net MX %[1]d mx%[1]d.example.net\nmx%[1]d.example.net A 127.0.0.%[1]d", i+1))
@@ -271,7 +264,7 @@ func newWorld(t testing.TB, scripts ...script) *world {
 // client creates the client at its first use, so a test can change cfg before.
 func (w *world) client() *Client {
 	w.once.Do(func() {
-		w.c = must(New(w.cfg))
+		w.c = testkit.Must(New(w.cfg))
 		w.t.Cleanup(w.c.Close)
 	})
 	return w.c

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -22,9 +23,7 @@ func TestRemembered(t *testing.T) {
 	id := s.AddAccount("a@example.org", "secret")
 	s.AddAccount("b@example.org", "secret")
 	a, err := auth.New(s.Lookup, 2, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	derived := uint64(0)
 	plain := func(user, password string, want error, derives uint64) {
 		t.Helper()
@@ -49,21 +48,15 @@ func TestRemembered(t *testing.T) {
 	plain("a@example.org", "secret", nil, 0)
 	plain("nobody@example.org", "secret", sasl.ErrCredentials, 0)
 
-	if err := s.Commit.SetPassword(t.Context(), id, []byte("other")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetPassword(t.Context(), id, []byte("other")))
 	plain("a@example.org", "secret", sasl.ErrCredentials, 1)
 	plain("a@example.org", "other", nil, 1)
 	plain("a@example.org", "other", nil, 0)
-	if err := s.Commit.SuspendAccount(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SuspendAccount(t.Context(), id))
 	if _, err := a.Plain(t.Context(), "a@example.org", "other"); !errors.Is(err, mailstore.ErrSuspended) {
 		t.Errorf("suspended: %v", err)
 	}
-	if err := s.Commit.ResumeAccount(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.ResumeAccount(t.Context(), id))
 	if _, err := a.Plain(t.Context(), "a@example.org", "other"); err != nil {
 		t.Errorf("resumed: %v", err)
 	}
@@ -74,9 +67,7 @@ func TestRemembered(t *testing.T) {
 		t.Errorf("without a quorum: %v", err)
 	}
 	s.Unavailable(false)
-	if err := s.Commit.CloseAccount(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(t.Context(), id))
 	if _, err := a.Plain(t.Context(), "a@example.org", "other"); !errors.Is(err, sasl.ErrCredentials) {
 		t.Errorf("closed: %v", err)
 	}
@@ -87,15 +78,11 @@ func TestHolds(t *testing.T) {
 	s := storetest.New(t)
 	id := s.AddAccount("a@example.org", "secret")
 	a, err := auth.New(s.Lookup, 2, s.Commit.UpgradeCredential, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	login := func(password string) sasl.Identity {
 		t.Helper()
 		in, err := a.Plain(t.Context(), "a@example.org", password)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return in
 	}
 	holds := func(when string, in sasl.Identity, want bool) {
@@ -105,24 +92,16 @@ func TestHolds(t *testing.T) {
 		}
 	}
 	// A record from elsewhere, which this login exchanges for one of our own.
-	if err := s.Commit.SetVerifier(t.Context(), id, "{SHA256-CRYPT}$5$5VS2veVVzZZSo0Tg$z4uDjQX3wWQkgw2dAfxsHR6oOUrvG4Xraz5CfplW/I9"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetVerifier(t.Context(), id, "{SHA256-CRYPT}$5$5VS2veVVzZZSo0Tg$z4uDjQX3wWQkgw2dAfxsHR6oOUrvG4Xraz5CfplW/I9"))
 	first := login("pencil å")
 	holds("at first", first, true)
-	if err := s.Commit.AddAddress(t.Context(), id, "b@example.org"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.AddAddress(t.Context(), id, "b@example.org"))
 	holds("with another address", first, true)
-	if err := s.Commit.SetPassword(t.Context(), id, []byte("other")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetPassword(t.Context(), id, []byte("other")))
 	holds("with another password", first, false)
 	second := login("other")
 	holds("logged in again", second, true)
-	if err := s.Commit.CloseAccount(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.CloseAccount(t.Context(), id))
 	holds("closed", second, false)
 }
 
@@ -131,9 +110,7 @@ func TestDerivedTogether(t *testing.T) {
 	s := storetest.NewWith(t, storetest.Options{})
 	s.AddAccount("a@example.org", "secret")
 	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var wg sync.WaitGroup
 	begin := time.Now()
 	for range 50 {
@@ -156,17 +133,13 @@ func TestLocalPart(t *testing.T) {
 	anna := s.AddAccount("anna@example.org", "secret")
 	s.AddAccount("bo@example.org", "secret")
 	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := a.Plain(t.Context(), "bo", "secret"); err != nil {
 		t.Error(err)
 	}
 	s.AddAccount("bo@example.net", "secret")
 	for _, alias := range []string{"anna@example.net", "*@example.org"} {
-		if err := s.Commit.AddAddress(t.Context(), anna, alias); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, s.Commit.AddAddress(t.Context(), anna, alias))
 	}
 	if id, err := a.Plain(t.Context(), "Anna", "secret"); err != nil || id.Account != anna {
 		t.Errorf("%+v, %v", id, err)
@@ -179,9 +152,7 @@ func TestLocalPart(t *testing.T) {
 	// SCRAM salts do not show which short names exist, and only the proof is a guess.
 	salt := func(user string) string {
 		x, err := (&sasl.Options{Auth: a}).Start(sasl.ScramSHA256)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		challenge, _, err := x.Next(t.Context(), []byte("n,,n="+user+",r=x"))
 		if claim, ok := x.Claim([]byte("proof")); err != nil || !ok || claim.User != user || claim.Password != nil {
 			t.Fatalf("%+v, %t, %v", claim, ok, err)
@@ -200,13 +171,9 @@ func TestHoldsCatchesUp(t *testing.T) {
 	s := storetest.NewWith(t, storetest.Options{MaxAge: time.Nanosecond})
 	id := s.AddAccount("a@example.org", "first")
 	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	in, err := a.Plain(t.Context(), "a@example.org", "first")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	dir := s.Solo(cluster.Directory)
 	dir.OnRead(func() error {
 		dir.OnRead(nil)
@@ -222,9 +189,7 @@ func TestPrivateAliasDoesNotLogIn(t *testing.T) {
 	s := storetest.New(t)
 	s.AddPrivateAlias(s.AddAccount("anna@example.org", "secret"), "shop@example.org")
 	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, user := range []string{"Shop@example.org", "shop"} {
 		if _, err := a.Plain(t.Context(), user, "secret"); !errors.Is(err, sasl.ErrCredentials) {
 			t.Errorf("PLAIN as %s: %v", user, err)

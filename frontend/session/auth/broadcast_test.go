@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fabric joins throttles as nodes of one cluster.
@@ -154,9 +155,7 @@ var sampleEvents = []event{
 
 func TestEvents(t *testing.T) {
 	golden, err := os.ReadFile("testdata/events.hex")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b := encodeEvents(sampleEvents)
 	if got, want := hex.EncodeToString(b), strings.Join(strings.Fields(string(golden)), ""); got != want {
 		t.Errorf("%s, want %s", got, want)

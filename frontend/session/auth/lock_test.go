@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -18,13 +19,9 @@ func TestLockedLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	login, err := s.Lookup.Login(t.Context(), "anna@example.org")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for range 3 {
 		in, err := a.Plain(t.Context(), "anna@example.org", "first secret")
 		if err != nil || in.Key == nil {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/trace/maillog"
 )
@@ -15,15 +16,11 @@ import (
 // ban another address. It never bans a trusted server.
 func TestFail2banFilter(t *testing.T) {
 	conf, err := os.ReadFile("../../../deploy/fail2ban/filter.conf")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	pattern := regexp.MustCompile(`(?m)^failregex = (.*)$`).FindStringSubmatch(string(conf))[1]
 	filter := regexp.MustCompile(strings.Replace(pattern, "<ADDR>", `([0-9a-f.:]+)`, 1))
 	x, err := new(sasl.Options).Start(sasl.Plain)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	x.Claim([]byte("\x00\nlevel=INFO msg=\"login refused\" remote=10.0.0.1 protocol=imap reason=wrong-password \x00hunter2"))
 	for _, mode := range []maillog.Addresses{maillog.Plain, maillog.Pseudonymous, maillog.Off} {
 		var out strings.Builder

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -17,14 +18,10 @@ func TestFullQueue(t *testing.T) {
 	for _, c := range []struct{ sources, probes int }{{1, freeFailures}, {256, 90}} {
 		synctest.Test(t, func(t *testing.T) {
 			a, err := New(nil, 1, nil, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			a.cache.Add(1, 0, []byte("right"), nil)
 			leave, err := a.work.waitTurn(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			th := NewThrottle(nil)
 			login := func(i int, password string) error {
 				claim := sasl.Claim{User: fmt.Sprint(i), Password: []byte(password)}

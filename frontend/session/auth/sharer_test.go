@@ -12,8 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
@@ -57,16 +56,9 @@ func newTrio(t *testing.T) *trio {
 	return c
 }
 
-func (c *trio) check(err error) {
-	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-}
-
 func (c *trio) restartNode(i int) {
 	a, err := New(c.Lookup, 1, c.Commit.UpgradeCredential, slog.New(slog.DiscardHandler))
-	c.check(err)
+	testkit.NoError(c.t, err)
 	c.nodes[i] = a
 	others := []cluster.NodeID{node((i + 1) % 3), node((i + 2) % 3)}
 	isAbsent := func(err error) bool { return errors.Is(err, cluster.ErrStopped) }
@@ -75,7 +67,7 @@ func (c *trio) restartNode(i int) {
 
 func (c *trio) exchangePasswords() {
 	for _, s := range slices.Repeat(c.sharers[:], 2) {
-		c.check(s.SendPasswords(c.t.Context()))
+		testkit.NoError(c.t, s.SendPasswords(c.t.Context()))
 	}
 }
 
@@ -84,7 +76,7 @@ func (c *trio) logIn(i int, hashes uint64) *sasl.Identity {
 	c.t.Helper()
 	before := c.nodes[i].CacheStats().Misses
 	id, err := c.nodes[i].Plain(c.t.Context(), annaAddress, annaPassword)
-	c.check(err)
+	testkit.NoError(c.t, err)
 	if got := c.nodes[i].CacheStats().Misses - before; got != hashes {
 		c.t.Errorf("node %d computed %d hashes, want %d", i, got, hashes)
 	}
@@ -98,7 +90,7 @@ func (c *trio) passTime(d time.Duration, connected ...*sasl.Identity) {
 		for _, v := range a.verified.entries {
 			v.until = v.until.Add(-d)
 		}
-		c.check(a.ExpirePasswords(c.t.Context(), connected))
+		testkit.NoError(c.t, a.ExpirePasswords(c.t.Context(), connected))
 		connected = nil
 	}
 	c.exchangePasswords()
@@ -115,10 +107,10 @@ func (c *trio) expectNoEntries() {
 
 func TestOneHashServesAllNodes(t *testing.T) {
 	c := newTrio(t)
-	c.check(c.Commit.SetVerifier(t.Context(), c.anna, "{SHA256-CRYPT}$5$5VS2veVVzZZSo0Tg$z4uDjQX3wWQkgw2dAfxsHR6oOUrvG4Xraz5CfplW/I9"))
+	testkit.NoError(t, c.Commit.SetVerifier(t.Context(), c.anna, "{SHA256-CRYPT}$5$5VS2veVVzZZSo0Tg$z4uDjQX3wWQkgw2dAfxsHR6oOUrvG4Xraz5CfplW/I9"))
 	c.errs[2] = cluster.ErrStopped
 	id := c.logIn(0, 1)
-	c.check(c.Commit.AddAddress(t.Context(), c.anna, "alias@example.org"))
+	testkit.NoError(t, c.Commit.AddAddress(t.Context(), c.anna, "alias@example.org"))
 	for range 10 {
 		c.passTime(time.Hour, id)
 	}
@@ -156,7 +148,7 @@ func TestSharedPasswordEnds(t *testing.T) {
 			c := newTrio(t)
 			id := c.logIn(0, 1)
 			late := encodeVerified(1, []verified{*c.nodes[1].verified.entries[c.anna]}, time.Now())
-			c.check(change(c))
+			testkit.NoError(t, change(c))
 			if name == "lock" {
 				c.logIn(1, 1)
 				c.logIn(2, 1)
@@ -165,7 +157,7 @@ func TestSharedPasswordEnds(t *testing.T) {
 			}
 			c.passTime(0, id)
 			_, err := c.sharers[1].receivePasswords(ctx, node(0), late)
-			c.check(err)
+			testkit.NoError(t, err)
 			c.expectNoEntries()
 		})
 	}
@@ -176,7 +168,7 @@ func TestProbesOfSharedPassword(t *testing.T) {
 	c := newTrio(t)
 	c.logIn(0, 1)
 	login, err := c.Lookup.Login(t.Context(), annaAddress)
-	c.check(err)
+	testkit.NoError(t, err)
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	probe := func(rank Rank, password string) error {
@@ -184,7 +176,7 @@ func TestProbesOfSharedPassword(t *testing.T) {
 		return err
 	}
 	for i := range freeFailures {
-		c.check(probe(Stranger, annaPassword))
+		testkit.NoError(t, probe(Stranger, annaPassword))
 		if err := probe(Stranger, fmt.Sprint(i)); !errors.Is(err, ErrBusy) {
 			t.Fatal(err)
 		}
@@ -192,9 +184,9 @@ func TestProbesOfSharedPassword(t *testing.T) {
 	if err := probe(Stranger, annaPassword); !errors.Is(err, ErrBusy) {
 		t.Errorf("a further probe: %v", err)
 	}
-	c.check(probe(Known, annaPassword))
+	testkit.NoError(t, probe(Known, annaPassword))
 	_, err = c.nodes[1].Plain(WithRank(t.Context(), Stranger), annaAddress, annaPassword)
-	c.check(err)
+	testkit.NoError(t, err)
 	if hashes := c.nodes[1].CacheStats().Misses; hashes > 0 {
 		t.Errorf("%d hashes", hashes)
 	}
@@ -209,9 +201,9 @@ func TestLoginOutlastsElection(t *testing.T) {
 		_, err := c.nodes[0].Plain(t.Context(), annaAddress, annaPassword)
 		done <- err
 	}()
-	waittest.Until(t, time.Minute, "a failed read index", func() bool { return c.Lookup.Stats().FailedSyncs > 0 })
+	testkit.WaitUntil(t, time.Minute, "a failed read index", func() bool { return c.Lookup.Stats().FailedSyncs > 0 })
 	c.Unavailable(false)
-	c.check(<-done)
+	testkit.NoError(t, <-done)
 }
 
 func encodeSample(now time.Time) []byte {
@@ -221,7 +213,7 @@ func encodeSample(now time.Time) []byte {
 }
 
 func TestVerifiedGolden(t *testing.T) {
-	goldentest.Check(t, "testdata/verified.hex", hex.EncodeToString(encodeSample(time.Now()))+"\n")
+	testkit.CheckGolden(t, "testdata/verified.hex", hex.EncodeToString(encodeSample(time.Now()))+"\n")
 }
 
 func FuzzVerified(f *testing.F) {

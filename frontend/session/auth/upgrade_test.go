@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/commit"
@@ -18,15 +19,11 @@ import (
 func TestUpgrade(t *testing.T) {
 	s := storetest.New(t)
 	a, err := New(s.Lookup, 2, s.Commit.UpgradeCredential, slog.New(slog.NewTextHandler(io.Discard, nil)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	ctx := context.Background()
 	id := s.AddAccount("anna@example.org", "other")
 	const hash = "{SHA256-CRYPT}$5$5VS2veVVzZZSo0Tg$z4uDjQX3wWQkgw2dAfxsHR6oOUrvG4Xraz5CfplW/I9"
-	if err := s.Commit.SetVerifier(ctx, id, hash); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetVerifier(ctx, id, hash))
 	if _, _, _, err := a.Scram(ctx, "anna@example.org"); !errors.Is(err, sasl.ErrCredentials) {
 		t.Errorf("SCRAM with a foreign hash: %v", err)
 	}
@@ -34,9 +31,7 @@ func TestUpgrade(t *testing.T) {
 		t.Errorf("wrong password: %v", err)
 	}
 	old, err := s.Lookup.Login(ctx, "anna@example.org")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for range 2 {
 		if _, err := a.Plain(ctx, "anna@example.org", "pencil å"); err != nil {
 			t.Fatal(err)
@@ -51,16 +46,11 @@ func TestUpgrade(t *testing.T) {
 		t.Errorf("SCRAM after the login: %v", err)
 	}
 	// A password that was changed meanwhile does not come back.
-	if err := s.Commit.SetVerifier(ctx, id, hash); err != nil {
-		t.Fatal(err)
-	}
-	if l, err = s.Lookup.Login(ctx, "anna@example.org"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetVerifier(ctx, id, hash))
+	l, err = s.Lookup.Login(ctx, "anna@example.org")
+	testkit.NoError(t, err)
 	stale := l.Credentials[0]
-	if err := s.Commit.SetPassword(ctx, id, []byte("changed password")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Commit.SetPassword(ctx, id, []byte("changed password")))
 	if err := s.Commit.UpgradeCredential(ctx, id, stale, []byte("pencil å")); !errors.Is(err, commit.ErrNoSuch) {
 		t.Errorf("an exchange after a change: %v", err)
 	}
@@ -77,9 +67,7 @@ func TestUpgrade(t *testing.T) {
 func TestScramIsOfferedWithoutImportedHashes(t *testing.T) {
 	s, ctx := storetest.New(t), t.Context()
 	a, err := New(s.Lookup, 2, s.Commit.UpgradeCredential, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o := sasl.Options{Auth: a, Binding: func(string) ([]byte, bool) { return nil, false }}
 	after := func(step string, err error, first string) {
 		t.Helper()

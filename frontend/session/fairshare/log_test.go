@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -96,9 +97,7 @@ func TestPieceSize(t *testing.T) {
 		expectPiece := func(when string, want int) {
 			t.Helper()
 			got, done, err := c.Piece(t.Context(), 1000)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			done()
 			if got != want {
 				t.Errorf("%s: %d messages, want %d", when, got, want)
@@ -139,9 +138,7 @@ func TestAllChangesOfAnAccountAreCharged(t *testing.T) {
 				<-time.After(time.Minute)
 				began := time.Now()
 				done, err := n.Join(1).AdmitChange(t.Context(), 1)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				done()
 				if took := time.Since(began); took < maxChangeDelay/2 || took > maxChangeDelay {
 					t.Errorf("the change waited for %v", took)

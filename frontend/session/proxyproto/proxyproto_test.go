@@ -12,6 +12,8 @@ import (
 	"testing"
 	"testing/iotest"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 const (
@@ -134,9 +136,7 @@ func FuzzHeader(f *testing.F) {
 func listen(t *testing.T, from string, wait time.Duration) net.Listener {
 	t.Helper()
 	raw, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	l := Listen(raw, Config{From: []netip.Prefix{netip.MustParsePrefix(from)}, Timeout: wait})
 	t.Cleanup(func() { l.Close() })
 	return l
@@ -145,13 +145,9 @@ func listen(t *testing.T, from string, wait time.Duration) net.Listener {
 func dial(t *testing.T, l net.Listener, text string) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
-	if err := c.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.SetDeadline(time.Now().Add(10*time.Second)))
 	if _, err := io.WriteString(c, text); err != nil {
 		t.Fatal(err)
 	}
@@ -161,9 +157,7 @@ func dial(t *testing.T, l net.Listener, text string) net.Conn {
 func accept(t *testing.T, l net.Listener) (remote, text string) {
 	t.Helper()
 	c, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	b := make([]byte, 4)
 	if _, err := io.ReadFull(c, b); err != nil {
@@ -227,16 +221,12 @@ func TestDeadline(t *testing.T) {
 	// The deadline is the header's alone.
 	dial(t, l, v2(0x21, 0x11, tcp4)+"abcd")
 	c, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer c.Close()
 	if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetReadDeadline(time.Now().Add(200 * time.Millisecond)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, c.SetReadDeadline(time.Now().Add(200*time.Millisecond)))
 	begin := time.Now()
 	if _, err := c.Read(make([]byte, 1)); err == nil || time.Since(begin) < 150*time.Millisecond {
 		t.Errorf("%v after %s", err, time.Since(begin))
@@ -251,9 +241,7 @@ func TestOthers(t *testing.T) {
 		t.Errorf("%s %s", remote, text)
 	}
 	raw, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer raw.Close()
 	if Listen(raw, Config{}) != raw {
 		t.Error("without proxies nothing is to be done")

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
 )
@@ -158,17 +159,11 @@ func scram(t *testing.T, o *Options, mech, gs2, user, password string, binding [
 		f[k] = v
 	}
 	salt, err := base64.StdEncoding.DecodeString(f["s"])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	n, err := strconv.Atoi(f["i"])
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	salted, err := pbkdf2.Key(sha256.New, password, salt, n, 32)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	mac := func(key []byte, s string) []byte {
 		h := hmac.New(sha256.New, key)
 		h.Write([]byte(s))
@@ -241,9 +236,7 @@ func TestScram(t *testing.T) {
 // Net_SMTP 1.12, which Roundcube uses, sends the line NOOP in place of the last, empty one.
 func TestScramEndsWithAnyLine(t *testing.T) {
 	last, err := DecodeResponse([]byte("NOOP"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	id, err := scram(t, &Options{Auth: users{}}, ScramSHA256, "n,,", "anna", "pencil", nil, string(last))
 	if err != nil || id.Account != 1 {
 		t.Errorf("%+v, %v", id, err)

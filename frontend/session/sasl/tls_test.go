@@ -7,23 +7,19 @@ import (
 	"net"
 	"testing"
 
-	"altmail.se/altmail/cluster/certtest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestTLSBinding(t *testing.T) {
-	cfg := certtest.NewServerConfig()
+	cfg := testkit.NewTLSConfig()
 	leaf := cfg.Certificates[0].Leaf
 	a, b := net.Pipe()
 	server := tls.Server(a, cfg)
 	client := tls.Client(b, &tls.Config{InsecureSkipVerify: true})
 	done := make(chan error, 1)
 	go func() { done <- client.Handshake() }()
-	if err := server.Handshake(); err != nil {
-		t.Fatal(err)
-	}
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, server.Handshake())
+	testkit.NoError(t, <-done)
 	s := TLSBinding(server.ConnectionState(), leaf)
 	c := TLSBinding(client.ConnectionState(), client.ConnectionState().PeerCertificates[0])
 	for _, name := range []string{"tls-exporter", "tls-server-end-point"} {

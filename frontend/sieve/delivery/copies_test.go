@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -25,14 +26,14 @@ func spread(t *testing.T, accounts int, script func(i int) string, raw string, l
 		f := w.filter(todo[0].raw)
 		w.a = team[todo[0].to[:2]]
 		f.To, f.Address, todo = todo[0].to, w.a.Address(), todo[1:]
-		w.must(w.try(f))
+		testkit.NoError(t, w.try(f))
 		for _, e := range w.queue() {
 			for _, to := range e.To {
 				todo = append(todo, delivery{to.Address, w.read(e.Open(ctx))})
 			}
 		}
 		_, _, err := w.s.Commit.ChangeQueue(ctx, commit.QueueDrop, lookup.QueueFilter{})
-		w.must(err)
+		testkit.NoError(t, err)
 	}
 	return deliveries
 }
@@ -72,7 +73,7 @@ func TestCopiesOfOneMessageAreBounded(t *testing.T) {
 func TestEqualMessagesWithoutIDAreAllRedirected(t *testing.T) {
 	w := newWorld(t, `redirect "carl@other.example";`)
 	for range 2 {
-		w.must(w.try(w.filter("From: cron@remote.example\r\n\r\ndisk full\r\n")))
+		testkit.NoError(t, w.try(w.filter("From: cron@remote.example\r\n\r\ndisk full\r\n")))
 	}
 	w.want("", 2)
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sieve/delivery"
@@ -51,20 +52,13 @@ func newWorld(t *testing.T, script string) *world {
 	return w
 }
 
-func (w *world) must(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
-}
-
 func (w *world) put(name, script string) {
-	w.must(w.s.Commit.PutScript(ctx, w.a, name, []byte(`require ["`+strings.Join(sieve.Extensions(), `","`)+`"];`+script)))
+	testkit.NoError(w, w.s.Commit.PutScript(ctx, w.a, name, []byte(`require ["`+strings.Join(sieve.Extensions(), `","`)+`"];`+script)))
 }
 
 func (w *world) activate(script string) {
 	w.put("main", script)
-	w.must(w.s.Commit.ActivateScript(ctx, w.a, "main"))
+	testkit.NoError(w, w.s.Commit.ActivateScript(ctx, w.a, "main"))
 }
 
 func mail(id string) string {
@@ -73,7 +67,7 @@ func mail(id string) string {
 
 func (w *world) filter(raw string) *delivery.Filter {
 	m, err := ingest.Message([]byte(raw))
-	w.must(err)
+	testkit.NoError(w, err)
 	return &delivery.Filter{
 		Runner: w.runner, Message: &delivery.Message{Message: &m, From: "bo@remote.example", Now: w.s.Now()},
 		To: "anna@example.org", Address: "anna@example.org",
@@ -88,14 +82,14 @@ func (w *world) try(f *delivery.Filter, others ...commit.Recipient) error {
 func (w *world) deliver(ids ...string) {
 	w.Helper()
 	for _, id := range ids {
-		w.must(w.try(w.filter(mail(id))))
+		testkit.NoError(w, w.try(w.filter(mail(id))))
 	}
 }
 
 func (w *world) read(b *lookup.Body, err error) string {
-	w.must(err)
+	testkit.NoError(w, err)
 	text, err := b.AppendRange(nil, 0, b.Size())
-	w.must(errors.Join(err, b.Close()))
+	testkit.NoError(w, errors.Join(err, b.Close()))
 	return string(text)
 }
 
@@ -104,16 +98,16 @@ func (w *world) stored() (places, texts []string) {
 	v := w.a.Read()
 	defer v.Close()
 	boxes, _, err := v.Mailboxes()
-	w.must(err)
+	testkit.NoError(w, err)
 	slices.SortFunc(boxes, func(a, b mailstore.Mailbox) int { return strings.Compare(a.Name, b.Name) })
 	for _, box := range boxes {
-		w.must(v.Messages(box.ID, mailstore.UIDSet{{First: 1, Last: 1 << 20}}, func(m *mailstore.Message) error {
+		testkit.NoError(w, v.Messages(box.ID, mailstore.UIDSet{{First: 1, Last: 1 << 20}}, func(m *mailstore.Message) error {
 			place := strings.Join(append([]string{box.Name}, m.Keywords...), "+")
 			if m.Flags&mailstore.FlagSeen != 0 {
 				place += "+seen"
 			}
 			c, err := v.Content(m.Content)
-			w.must(err)
+			testkit.NoError(w, err)
 			places, texts = append(places, place), append(texts, w.read(w.a.OpenBody(ctx, c)))
 			return nil
 		}))
@@ -122,7 +116,7 @@ func (w *world) stored() (places, texts []string) {
 }
 
 func (w *world) queue() (all []*lookup.Entry) {
-	w.must(w.s.Lookup.Queue(ctx, lookup.QueueFilter{}, func(e *lookup.Entry) error { all = append(all, e); return nil }))
+	testkit.NoError(w, w.s.Lookup.Queue(ctx, lookup.QueueFilter{}, func(e *lookup.Entry) error { all = append(all, e); return nil }))
 	return all
 }
 
@@ -154,7 +148,7 @@ func TestOutcomeIsOneEntry(t *testing.T) {
 	f := w.filter(mail("1"))
 	f.Prefix = []byte("Return-Path: <bo@remote.example>\r\n")
 	before, _ := w.group().Counts()
-	w.must(w.try(f))
+	testkit.NoError(t, w.try(f))
 	if after, _ := w.group().Counts(); after != before+1 {
 		t.Fatalf("%d entries", after-before)
 	}
@@ -251,7 +245,7 @@ func TestScriptRunsForEachAddress(t *testing.T) {
 		w := newWorld(t, `if duplicate { stop; } if envelope :localpart "to" "old" {`+action+`}`)
 		f := w.filter(mail("1"))
 		f.To, f.Others, f.MayReject = "old@example.org", []string{"anna@example.org"}, true
-		w.must(w.try(f))
+		testkit.NoError(t, w.try(f))
 		w.want(want.places, want.queued)
 	}
 }
@@ -303,7 +297,7 @@ func TestMemoryExpiresAndIsPurged(t *testing.T) {
 		for _, want := range []bool{true, false} {
 			r := m.Read()
 			needs, err := r.NeedsPurge()
-			if w.must(errors.Join(err, r.Close())); needs != want {
+			if testkit.NoError(t, errors.Join(err, r.Close())); needs != want {
 				t.Fatalf("NeedsPurge is %v", needs)
 			}
 			for w.s.Commit.NewDriver().Step(ctx) {
@@ -314,7 +308,7 @@ func TestMemoryExpiresAndIsPurged(t *testing.T) {
 	purge()
 	w.deliver("3")
 	w.want("INBOX INBOX INBOX INBOX", 2)
-	w.must(w.s.Commit.CloseAccount(ctx, w.a.ID()))
+	testkit.NoError(t, w.s.Commit.CloseAccount(ctx, w.a.ID()))
 	purge()
 }
 
@@ -350,14 +344,14 @@ func TestRedirectThatCannotLeaveKeeps(t *testing.T) {
 	w.deliver("2") // the queue is full
 	w.want("INBOX", 1)
 	w.limits.Entries = 0
-	w.must(w.try(w.filter("X-Loop: " + w.readLoopMark() + "\r\n" + mail("3"))))
+	testkit.NoError(t, w.try(w.filter("X-Loop: "+w.readLoopMark()+"\r\n"+mail("3"))))
 	junk := w.filter(mail("4"))
 	junk.Junk, junk.Mailbox = true, "Junk"
-	w.must(w.try(junk))
+	testkit.NoError(t, w.try(junk))
 	w.want("INBOX INBOX Junk", 1)
 	impostor := w.filter(mail("5"))
 	impostor.Message.Impostor = true
-	w.must(w.try(impostor))
+	testkit.NoError(t, w.try(impostor))
 	w.want("INBOX INBOX INBOX Junk", 1)
 }
 
@@ -365,13 +359,15 @@ func TestScriptSeesVerdictAndOverridesIt(t *testing.T) {
 	w := newWorld(t, `if header "X-Spam" "yes" { fileinto "INBOX"; }`)
 	f := w.filter(mail("1"))
 	f.Junk, f.Mailbox, f.Prefix = true, "Junk", []byte("X-Spam: yes\r\n")
-	w.must(w.try(f))
+	testkit.NoError(t, w.try(f))
 	w.want("INBOX", 0)
 }
 
 func TestDeletedMailboxesFallBackToOneCopy(t *testing.T) {
 	w := newWorld(t, `fileinto "Trash"; fileinto "Sent";`)
-	w.before(func() { w.must(errors.Join(w.s.Commit.Delete(ctx, w.a, "Trash"), w.s.Commit.Delete(ctx, w.a, "Sent"))) })
+	w.before(func() {
+		testkit.NoError(t, errors.Join(w.s.Commit.Delete(ctx, w.a, "Trash"), w.s.Commit.Delete(ctx, w.a, "Sent")))
+	})
 	w.deliver("1")
 	w.want("INBOX", 0)
 }
@@ -408,7 +404,7 @@ func TestRedirectSignsSubmittedMail(t *testing.T) {
 	w := newWorld(t, `redirect "carl@other.example";`)
 	f := w.filter("From: bo@example.org\r\n\r\ntext\r\n")
 	f.Message.Unsigned = true
-	w.must(w.try(f))
+	testkit.NoError(t, w.try(f))
 	if text := w.read(w.queue()[0].Open(ctx)); !strings.Contains(text, "\r\nDKIM-Signature: d=example.org\r\nFrom:") {
 		t.Fatal(text)
 	}
@@ -420,9 +416,9 @@ func TestFailedRepliesDoNotEndForwarding(t *testing.T) {
 	w.deliver(slices.Repeat([]string{"1"}, 12)...)
 	for _, e := range w.queue() {
 		attempt, _, err := w.s.Commit.Begin(ctx, w.a.Group(), e.ID, cluster.NodeID{1}, time.Minute)
-		w.must(err)
+		testkit.NoError(t, err)
 		_, err = w.s.Commit.Finish(ctx, commit.NewOp(), e, &commit.Finished{Attempt: attempt, Results: []commit.RecipientResult{{Status: mailstore.Failed}}})
-		w.must(err)
+		testkit.NoError(t, err)
 	}
 	if s, err := w.a.Sending(w.s.Now()); err != nil || s.ForwardingOff || s.Recipients > 0 {
 		t.Fatal(s, err)
@@ -437,7 +433,7 @@ func TestHandoff(t *testing.T) {
 		other = w.s.Account(fmt.Sprintf("u%d@example.org", n), "secret")
 	}
 	w.group().Unavailable(true)
-	w.must(w.try(w.filter(mail("1")), commit.Recipient{Account: other.ID()}))
+	testkit.NoError(t, w.try(w.filter(mail("1")), commit.Recipient{Account: other.ID()}))
 	w.group().Unavailable(false)
 	w.activate("discard;")
 	w.s.Commit.NewDriver().Step(ctx)
@@ -461,16 +457,14 @@ func BenchmarkDeliver(b *testing.B) {
 				}
 				err = s.Commit.Deliver(ctx, commit.NewOp(), &m, to)[0]
 			}
-			if err != nil {
-				b.Fatal(err)
-			}
+			testkit.NoError(b, err)
 		})
 	}
 }
 
 func (w *world) readLoopMark() string {
 	mark, err := w.a.LoopMark(w.a.Address())
-	w.must(err)
+	testkit.NoError(w, err)
 	return mark
 }
 
@@ -479,9 +473,9 @@ func TestFilterSharesNoMailboxWithSpecialUse(t *testing.T) {
 	w := newWorld(t, `fileinto :create :specialuse "\\Sent" "Team/s"; fileinto :create "Team/plain";`)
 	bo := w.s.AddAccount("bo@example.org", "secret")
 	team, err := w.s.Commit.Create(ctx, w.a, "Team", 0)
-	w.must(err)
-	w.must(w.s.Commit.SetACL(ctx, w.a, team, bo, commit.Set, mailstore.RightRead))
-	w.must(w.s.Commit.Delete(ctx, w.a, "Sent"))
+	testkit.NoError(t, err)
+	testkit.NoError(t, w.s.Commit.SetACL(ctx, w.a, team, bo, commit.Set, mailstore.RightRead))
+	testkit.NoError(t, w.s.Commit.Delete(ctx, w.a, "Sent"))
 	w.deliver("1")
 	w.want("Team/plain Team/s", 0)
 	shared, err := w.a.As(bo).Granted()

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -65,7 +66,7 @@ func TestAcceptedMessageIsNeverLost(t *testing.T) {
 	w, n := newWorld(t, "keep;"), 0
 	count := func() uint64 {
 		q, err := w.a.Quota()
-		w.must(err)
+		testkit.NoError(t, err)
 		return q.UsedMessages
 	}
 	obstacles := []string{"junk", "impostor", "loop", "hops", "copies", "bounce", "repeated", "queue full", "suspended", "frozen", "none"}
@@ -93,16 +94,16 @@ func TestAcceptedMessageIsNeverLost(t *testing.T) {
 			case "repeated":
 				first := *f
 				first.MayReject = false
-				w.must(w.try(&first))
+				testkit.NoError(w, w.try(&first))
 			case "queue full":
 				w.limits.Bytes = 1
 			case "suspended":
-				w.must(w.s.Commit.SuspendAccount(ctx, w.a.ID()))
+				testkit.NoError(w, w.s.Commit.SuspendAccount(ctx, w.a.ID()))
 			case "frozen":
-				w.must(w.s.Commit.SetSending(ctx, w.a.ID(), nil, new(true)))
+				testkit.NoError(w, w.s.Commit.SetSending(ctx, w.a.ID(), nil, new(true)))
 			}
 			_, _, err := w.s.Commit.ChangeQueue(ctx, commit.QueueDrop, lookup.QueueFilter{})
-			w.must(err)
+			testkit.NoError(w, err)
 			before := count()
 			err = w.try(f)
 			stored := count() > before
@@ -110,9 +111,9 @@ func TestAcceptedMessageIsNeverLost(t *testing.T) {
 			queued := slices.ContainsFunc(w.queue(), func(e *lookup.Entry) bool { return e.Sole && obstacle != "frozen" })
 			switch w.limits.Bytes = 0; obstacle {
 			case "suspended":
-				w.must(w.s.Commit.ResumeAccount(ctx, w.a.ID()))
+				testkit.NoError(w, w.s.Commit.ResumeAccount(ctx, w.a.ID()))
 			case "frozen":
-				w.must(w.s.Commit.SetSending(ctx, w.a.ID(), nil, new(false)))
+				testkit.NoError(w, w.s.Commit.SetSending(ctx, w.a.ID(), nil, new(false)))
 			}
 			if _, refused := errors.AsType[*delivery.Rejection](err); refused {
 				continue
@@ -129,7 +130,7 @@ func TestSoleCopyThatReturnsIsKept(t *testing.T) {
 	for _, action := range []string{"redirect", "redirect :copy"} {
 		w := newWorld(t, `if duplicate { discard; } else { `+action+` "carl@other.example"; }`)
 		w.deliver("1")
-		w.must(w.try(w.filter(w.read(w.queue()[0].Open(ctx)))))
+		testkit.NoError(t, w.try(w.filter(w.read(w.queue()[0].Open(ctx)))))
 		w.want("INBOX", 1)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -21,7 +22,7 @@ func newLimitedWorld(t *testing.T, script string) *world {
 
 func (w *world) readSending() lookup.Sending {
 	s, err := w.a.Sending(w.s.Now())
-	w.must(err)
+	testkit.NoError(w, err)
 	return s
 }
 
@@ -53,7 +54,7 @@ func TestComputedTargetsOfOwnMailCount(t *testing.T) {
 		w := newLimitedWorld(t, script)
 		for n, id := range []string{"a", "b", "c", "d", "e"} {
 			f := w.filter(mail(id))
-			w.must(w.s.Commit.Deliver(ctx, commit.NewOp(), f.Message.Message, []commit.Recipient{{Account: w.a.ID(), Filter: f, Submitted: true}})[0])
+			testkit.NoError(t, w.s.Commit.Deliver(ctx, commit.NewOp(), f.Message.Message, []commit.Recipient{{Account: w.a.ID(), Filter: f, Submitted: true}})[0])
 			if q := w.queue(); n == 2 && (len(q) != 3 || q[0].Hold+q[1].Hold+q[2].Hold != mailstore.HoldLimit) {
 				t.Errorf("%s: one of three entries must be held", script)
 			}
@@ -69,7 +70,7 @@ func TestHeldRedirectKeepsMessage(t *testing.T) {
 	w := newLimitedWorld(t, `redirect "a@other.example"; redirect "b@other.example"; redirect "c@other.example";`)
 	f := w.filter(mail("c"))
 	to := []commit.Recipient{{Account: w.a.ID(), Filter: f}}
-	w.must(w.s.Commit.Deliver(ctx, commit.NewOp(), f.Message.Message, to)[0])
+	testkit.NoError(t, w.s.Commit.Deliver(ctx, commit.NewOp(), f.Message.Message, to)[0])
 	w.want("INBOX", 3)
 	if got := to[0].Queued; got != (commit.Queued{Hold: mailstore.HoldLimit, Alert: true}) {
 		t.Errorf("no alert: %+v", got)
@@ -90,7 +91,7 @@ func TestRepliesEndAtSendingLimits(t *testing.T) {
 	for n := range 6 {
 		f := w.filter(mail("1"))
 		f.Message.From = fmt.Sprintf("u%d@remote.example", n)
-		w.must(w.try(f))
+		testkit.NoError(t, w.try(f))
 	}
 	w.want("", 2)
 	if s := w.readSending(); s.Frozen != mailstore.NotHeld || s.New != 0 || s.Exceeded != mailstore.LimitNewRecipients {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 )
@@ -15,7 +16,7 @@ func TestVacationDaysAreInTheUsersZone(t *testing.T) {
 	w := newWorld(t, "")
 	rules := provision.New(provision.Config{Lookup: w.s.Lookup, Commit: w.s.Commit})
 	vacation := userscript.Vacation{On: true, Text: "Away", First: "2027-10-30", Last: "2027-10-31"}
-	w.must(userscript.SetVacation(ctx, w.s.Commit, w.a, vacation))
+	testkit.NoError(t, userscript.SetVacation(ctx, w.s.Commit, w.a, vacation))
 	for i, c := range []struct {
 		zone, arrival string
 		replies       int
@@ -33,15 +34,15 @@ func TestVacationDaysAreInTheUsersZone(t *testing.T) {
 		{"Pacific/Pago_Pago", "2027-11-01 10:59:59", 1},
 		{"Pacific/Pago_Pago", "2027-11-01 11:00:00", 0},
 	} {
-		w.must(rules.Mailboxes.SetTimeZone(ctx, w.a.ID(), c.zone))
+		testkit.NoError(t, rules.Mailboxes.SetTimeZone(ctx, w.a.ID(), c.zone))
 		arrival, err := time.Parse(time.DateTime, c.arrival)
-		w.must(err)
+		testkit.NoError(t, err)
 		sender := fmt.Sprintf("sender%d@remote.example", i)
 		f := w.filter(strings.Replace(mail(fmt.Sprint(i)), "bo@remote.example", sender, 1))
 		f.Message.From = sender
 		f.Message.Now = arrival
 		before := len(w.queue())
-		w.must(w.try(f))
+		testkit.NoError(t, w.try(f))
 		if replies := len(w.queue()) - before; replies != c.replies {
 			t.Errorf("%s UTC in %s: %d replies, want %d", c.arrival, c.zone, replies, c.replies)
 		}

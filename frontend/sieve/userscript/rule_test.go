@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/sieve"
 )
 
@@ -19,7 +19,7 @@ var sampleRules = Rules{Script: "main", List: []Rule{
 
 // With other bytes, all stored rules would count as their users' own scripts.
 func TestRulesBytes(t *testing.T) {
-	goldentest.Check(t, "testdata/rules.sieve", sampleRules.formatScript())
+	testkit.CheckGolden(t, "testdata/rules.sieve", sampleRules.formatScript())
 }
 
 // folderHost is an account that can create every folder.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/d--j/go-milter"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -64,9 +65,7 @@ func TestRspamd(t *testing.T) {
 // serveBytes answers each connection with first, and then with repeat until it closes.
 func serveBytes(t *testing.T, first, repeat string) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		for {
@@ -175,7 +174,7 @@ func (s *scripted) EndOfMessage(m milter.Modifier) (*milter.Response, error) {
 func TestMilter(t *testing.T) {
 	w := newWorld(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	w.must(err)
+	testkit.NoError(t, err)
 	s := milter.NewServer(milter.WithMilter(func() milter.Milter { return new(scripted) }), milter.WithActions(milter.AllClientSupportedActionMasks))
 	go s.Serve(l)
 	defer s.Close()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -37,26 +38,19 @@ func newWorld(t *testing.T) *world {
 	out := &commit.Outgoing{Account: w.anna.ID(), Node: cluster.NodeID{1}}
 	out.From, out.To = "anna@example.org", []mailstore.Addressee{{Address: friend}}
 	_, _, err := w.Commit.Send(t.Context(), commit.NewOp(), w.parse("Subject: out\r\n\r\ntext\r\n"), out, nil)
-	w.must(err)
+	testkit.NoError(t, err)
 	return w
-}
-
-func (w *world) must(err error) {
-	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
 }
 
 func (w *world) parse(raw string) *commit.Message {
 	m, err := ingest.Message([]byte(raw))
-	w.must(err)
+	testkit.NoError(w, err)
 	return &m
 }
 
 func (w *world) deliver(a *lookup.Account, mailbox, raw string) {
 	to := commit.Recipient{Account: a.ID(), Mailbox: mailbox, Prefix: []byte(Field(ByRspamd)), Placement: commit.Placement{InternalDate: w.Now()}}
-	w.must(w.Commit.Deliver(w.Context(), commit.NewOp(), w.parse(raw), []commit.Recipient{to})[0])
+	testkit.NoError(w, w.Commit.Deliver(w.Context(), commit.NewOp(), w.parse(raw), []commit.Recipient{to})[0])
 }
 
 // judge returns a Judge with the default settings, changed by change.
@@ -150,7 +144,7 @@ func TestTrustedForwarders(t *testing.T) {
 
 func TestMailboxFollowsRename(t *testing.T) {
 	w := newWorld(t)
-	w.must(w.Commit.Rename(t.Context(), w.anna, "Junk", "Skräp"))
+	testkit.NoError(t, w.Commit.Rename(t.Context(), w.anna, "Junk", "Skräp"))
 	if name, err := w.judge(nil).Mailbox(t.Context(), w.anna.ID()); name != "Skräp" || err != nil {
 		t.Errorf("got %q, %v", name, err)
 	}
@@ -159,7 +153,7 @@ func TestMailboxFollowsRename(t *testing.T) {
 // POP3 shows no other mailbox than INBOX.
 func TestJunkInInbox(t *testing.T) {
 	w := newWorld(t)
-	w.must(commit.ChangeAccountRecord(t.Context(), w.Commit, w.anna.ID(), lookup.RecordFolders,
+	testkit.NoError(t, commit.ChangeAccountRecord(t.Context(), w.Commit, w.anna.ID(), lookup.RecordFolders,
 		func(f *lookup.FolderSettings) error {
 			f.JunkInInbox = true
 			return nil
@@ -180,7 +174,7 @@ func TestBlocklists(t *testing.T) {
 b.a`+strings.Repeat(".0", 22)+`.8.b.d.0.1.0.0.2.Z A 127.0.0.3`, "Z", zone))
 	server.Fail("5.2.0.192."+zone, true)
 	resolver, err := dns.New(server.Addr)
-	w.must(err)
+	testkit.NoError(t, err)
 	// A failing blocklist never defers mail, whatever OnFailure says.
 	lists := func(c *Config) { c.DNS, c.Blocklists, c.OnFailure = resolver, []string{zone}, Defer }
 	j, listed := w.judge(lists), Outcome{Junk, ByBlocklist}
@@ -259,7 +253,7 @@ func TestBounces(t *testing.T) {
 	m.To[0].Returned = true
 	w.expect("bounce of a forward", j, m, Outcome{})
 
-	w.must(w.Commit.SetSenders(t.Context(), w.bo.Address(), []mailstore.AccountID{w.anna.ID()}))
+	testkit.NoError(t, w.Commit.SetSenders(t.Context(), w.bo.Address(), []mailstore.AccountID{w.anna.ID()}))
 	w.expect("shared address", j, bounce(notification("Final-Recipient: rfc822; "+friend, ""), w.bo), Outcome{})
 
 	w.Unavailable(true)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -57,7 +58,7 @@ func (s *school) train() {
 	s.Helper()
 	for range 100 {
 		_, err := s.trainer.Step(s.Context())
-		s.must(err)
+		testkit.NoError(s, err)
 		if s.trainer.Stats().Pending == 0 {
 			return
 		}
@@ -94,7 +95,7 @@ func (w *world) store(a *lookup.Account, mailbox, text string, verdict Reason) {
 	if verdict != "" {
 		to.Prefix = append(to.Prefix, Field(verdict)...)
 	}
-	w.must(w.Commit.Deliver(w.Context(), commit.NewOp(), w.parse("\r\n"+text), []commit.Recipient{to})[0])
+	testkit.NoError(w, w.Commit.Deliver(w.Context(), commit.NewOp(), w.parse("\r\n"+text), []commit.Recipient{to})[0])
 }
 
 func (w *world) storeMany(a *lookup.Account, mailbox, text string, verdict Reason, count int) {
@@ -107,7 +108,7 @@ func (w *world) storeMany(a *lookup.Account, mailbox, text string, verdict Reaso
 func (w *world) selectAll(a *lookup.Account, name string) (mailstore.MailboxID, []mailstore.Range) {
 	w.Helper()
 	box, err := a.Mailbox(name)
-	w.must(err)
+	testkit.NoError(w, err)
 	return box.ID, []mailstore.Range{{First: 1, Last: box.UIDNext}}
 }
 
@@ -117,14 +118,14 @@ func (w *world) copy(a *lookup.Account, from, to string, move bool) {
 	source, all := w.selectAll(a, from)
 	target, _ := w.selectAll(a, to)
 	_, err := w.Commit.Copy(w.Context(), a, source, all, target, move)
-	w.must(err)
+	testkit.NoError(w, err)
 }
 
 func (w *world) flagAll(a *lookup.Account, mailbox string, flags mailstore.Flags, keywords ...string) {
 	w.Helper()
 	box, all := w.selectAll(a, mailbox)
 	_, err := w.Commit.Store(w.Context(), a, box, all, commit.FlagChange{Mode: commit.Add, Flags: flags, Keywords: keywords})
-	w.must(err)
+	testkit.NoError(w, err)
 }
 
 func (w *world) expungeAll(a *lookup.Account, mailbox string) {
@@ -132,7 +133,7 @@ func (w *world) expungeAll(a *lookup.Account, mailbox string) {
 	w.flagAll(a, mailbox, mailstore.FlagDeleted)
 	box, all := w.selectAll(a, mailbox)
 	_, _, err := w.Commit.Expunge(w.Context(), a, box, all)
-	w.must(err)
+	testkit.NoError(w, err)
 }
 
 // playStory delivers a message to INBOX, or to Junk if its story begins with "caught". Each further
@@ -155,7 +156,7 @@ func (w *world) playStory(a *lookup.Account, story string) {
 			to, isCopy := strings.CutPrefix(step, "+")
 			if _, err := a.Mailbox(to); err != nil {
 				_, err = w.Commit.Create(w.Context(), a, to, 0)
-				w.must(err)
+				testkit.NoError(w, err)
 			}
 			w.copy(a, at, to, !isCopy)
 			at = to
@@ -317,7 +318,7 @@ func TestMailboxWithAGapInItsUIDs(t *testing.T) {
 	archive, _ := s.selectAll(s.anna, "Archive")
 	trash, _ := s.selectAll(s.anna, "Trash")
 	_, err := s.Commit.Copy(t.Context(), s.anna, archive, []mailstore.Range{{First: 2049, Last: 4096}}, trash, true)
-	s.must(err)
+	testkit.NoError(t, err)
 	s.expectCounts(1, 0)
 }
 
@@ -561,7 +562,7 @@ func TestOldestLessonsAreDropped(t *testing.T) {
 		w.copy(w.anna, "Junk", "INBOX", true)
 	}
 	var numbers []uint64
-	w.must(w.Lookup.ScanLessons(w.anna.Group(), 0, func(l mailstore.Lesson) { numbers = append(numbers, l.Number) }))
+	testkit.NoError(t, w.Lookup.ScanLessons(w.anna.Group(), 0, func(l mailstore.Lesson) { numbers = append(numbers, l.Number) }))
 	if numbers[0] != 2<<10+1 {
 		t.Errorf("the oldest lesson has number %d", numbers[0])
 	}

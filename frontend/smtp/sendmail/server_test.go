@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -22,9 +23,7 @@ func TestBurst(t *testing.T) {
 	}}
 	socket := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	go func() { _ = server.Serve(l) }() // a failure fails the messages
 	defer server.Close()
 	results := make(chan error, maxWaiting+1)

@@ -16,17 +16,11 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // openSpool returns the socket of a node that does not listen, and its Pickup.
 func openSpool(t *testing.T) (string, *Pickup, *storetest.Stack) {
@@ -44,7 +38,7 @@ func openSpool(t *testing.T) (string, *Pickup, *storetest.Stack) {
 		EraseWithin: func() time.Duration { return 0 },
 		Log:         slog.New(slog.DiscardHandler),
 	}
-	check(t, p.Open())
+	testkit.NoError(t, p.Open())
 	return socket, p, stack
 }
 
@@ -52,9 +46,9 @@ func openSpool(t *testing.T) (string, *Pickup, *storetest.Stack) {
 func keepOne(t *testing.T, socket string) keptFile {
 	t.Helper()
 	kept, err := Send(t.Context(), socket, &Options{To: []string{"root"}}, []byte("output"))
-	check(t, err)
+	testkit.NoError(t, err)
 	files, err := listKept(FindSpool(socket))
-	check(t, err)
+	testkit.NoError(t, err)
 	if !kept || len(files) != 1 {
 		t.Fatalf("kept is %t, and the spool has %d files", kept, len(files))
 	}
@@ -64,7 +58,7 @@ func keepOne(t *testing.T, socket string) keptFile {
 func TestMailIsKeptWithoutMajority(t *testing.T) {
 	socket, p, stack := openSpool(t)
 	l, err := net.Listen("unix", socket)
-	check(t, err)
+	testkit.NoError(t, err)
 	server := &http.Server{ReadHeaderTimeout: time.Minute, Handler: p.Server}
 	go func() { _ = server.Serve(l) }() // a failure shows in the answer
 	defer server.Close()
@@ -78,7 +72,7 @@ func TestMailIsKeptWithoutMajority(t *testing.T) {
 		}
 	}
 	m, err := p.readFile(f)
-	check(t, err)
+	testkit.NoError(t, err)
 	if string(m.text) != "output" || m.Options.To[0] != "root" {
 		t.Errorf("the spool has %q for %q", m.text, m.Options.To)
 	}
@@ -88,10 +82,10 @@ func TestSpoolKeyIsForgotten(t *testing.T) {
 	socket, p, _ := openSpool(t)
 	f := keepOne(t, socket)
 	sealed, err := os.ReadFile(f.path)
-	check(t, err)
-	check(t, os.Remove(f.path))
+	testkit.NoError(t, err)
+	testkit.NoError(t, os.Remove(f.path))
 	for _, opens := range []bool{true, false} {
-		check(t, p.EmptySpool(t.Context()))
+		testkit.NoError(t, p.EmptySpool(t.Context()))
 		_, err = p.openMessage(sealed)
 		if (err == nil) != opens {
 			t.Errorf("opening a removed message gives %v; it should open: %t", err, opens)
@@ -103,8 +97,8 @@ func TestSpoolKeyIsForgotten(t *testing.T) {
 func useNewRoot(t *testing.T, ring *keyring.Ring) keyring.Epoch {
 	t.Helper()
 	root, err := ring.NewRoot()
-	check(t, err)
-	check(t, ring.UseRoot(root))
+	testkit.NoError(t, err)
+	testkit.NoError(t, ring.UseRoot(root))
 	return root
 }
 
@@ -112,9 +106,9 @@ func useNewRoot(t *testing.T, ring *keyring.Ring) keyring.Epoch {
 // records, and none of the spool's keys.
 func wipeNode(t *testing.T, p *Pickup) *Pickup {
 	t.Helper()
-	check(t, p.Ring.Put(keysName, nil))
+	testkit.NoError(t, p.Ring.Put(keysName, nil))
 	rejoined := &Pickup{Server: p.Server, Spool: p.Spool, Ring: p.Ring, EraseWithin: p.EraseWithin, Log: p.Log}
-	check(t, rejoined.Open())
+	testkit.NoError(t, rejoined.Open())
 	return rejoined
 }
 
@@ -123,16 +117,16 @@ func TestSpoolSurvivesRejoinWithoutRecord(t *testing.T) {
 	socket, p, _ := openSpool(t)
 	f := keepOne(t, socket)
 	_, err := wipeNode(t, p).readFile(f)
-	check(t, err)
+	testkit.NoError(t, err)
 }
 
 // Until the node can read the cluster's record, it neither gives up kept mail nor takes more.
 func TestSpoolSurvivesRotationAndRejoin(t *testing.T) {
 	socket, p, stack := openSpool(t)
-	check(t, p.EmptySpool(t.Context()))
+	testkit.NoError(t, p.EmptySpool(t.Context()))
 	f := keepOne(t, socket)
 	// This stands for a copy under a root key that the cluster has destroyed.
-	check(t, os.WriteFile(filepath.Join(p.Spool, rootCopyFile), []byte("unreadable"), 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(p.Spool, rootCopyFile), []byte("unreadable"), 0o600))
 
 	stack.Unavailable(true)
 	rejoined := wipeNode(t, p)
@@ -145,33 +139,33 @@ func TestSpoolSurvivesRotationAndRejoin(t *testing.T) {
 		t.Errorf("mail is kept under a key that may be lost; the error is %v", err)
 	}
 	stack.Unavailable(false)
-	check(t, rejoined.adoptWrappedCopy(t.Context()))
+	testkit.NoError(t, rejoined.adoptWrappedCopy(t.Context()))
 	_, err = rejoined.readFile(f)
-	check(t, err)
+	testkit.NoError(t, err)
 }
 
 // The thief of a node knows the wrapping keys from before the next rotation.
 func TestCopyFollowsRootKey(t *testing.T) {
 	_, p, stack := openSpool(t)
-	check(t, p.secureKeys(t.Context()))
+	testkit.NoError(t, p.secureKeys(t.Context()))
 	stolen, err := lookup.ReadRecord[wrappingKeys](stack.Lookup, wrappingRecord)
-	check(t, err)
+	testkit.NoError(t, err)
 	for _, opens := range []bool{true, false} {
 		sealed, err := os.ReadFile(filepath.Join(p.Spool, wrappedCopyFile))
-		check(t, err)
+		testkit.NoError(t, err)
 		_, err = decryptWithKeys(slices.Collect(maps.Values(stolen)), sealed)
 		if (err == nil) != opens {
 			t.Errorf("opening the copy with the stolen keys gives %v; it should open: %t", err, opens)
 		}
 		useNewRoot(t, p.Ring)
-		check(t, p.secureKeys(t.Context()))
+		testkit.NoError(t, p.secureKeys(t.Context()))
 	}
 }
 
 func TestWrappingKeysAreBounded(t *testing.T) {
 	var keys wrappingKeys
 	for root := range keyring.Epoch(maxWrappingKeys + 1) {
-		check(t, keys.addKey(root+1))
+		testkit.NoError(t, keys.addKey(root+1))
 	}
 	if len(keys) != maxWrappingKeys || keys[1] != "" {
 		t.Errorf("the record has the epochs %v", slices.Sorted(maps.Keys(keys)))
@@ -184,7 +178,7 @@ func TestKeyRecordBytes(t *testing.T) {
 		`{"keys":["b","a"],"made":"1970-01-01T00:00:00Z"}`: spoolKeys{Keys: []string{"b", "a"}, Made: time.Unix(0, 0).UTC()},
 	} {
 		got, err := json.Marshal(record)
-		check(t, err)
+		testkit.NoError(t, err)
 		if string(got) != want {
 			t.Errorf("the record is %s, want %s", got, want)
 		}
@@ -195,18 +189,18 @@ func TestForgedFilesAreNotSent(t *testing.T) {
 	for name, forge := range map[string]func(t *testing.T, p *Pickup, path string){
 		"a copy of another user's message": func(t *testing.T, p *Pickup, path string) {
 			key, err := os.ReadFile(filepath.Join(p.Spool, keyFile))
-			check(t, err)
+			testkit.NoError(t, err)
 			h := keptHeader{submission{Options: &Options{}}, uint32(os.Geteuid() + 1)}
 			sealed, err := sealMessage(string(key[:len(key)-1]), h)
-			check(t, err)
-			check(t, os.WriteFile(path, sealed, 0))
+			testkit.NoError(t, err)
+			testkit.NoError(t, os.WriteFile(path, sealed, 0))
 		},
 		"an ordinary file": func(t *testing.T, _ *Pickup, path string) {
-			check(t, os.Chmod(path, 0o644))
-			check(t, os.Chtimes(path, time.Time{}, time.Now().Add(-2*abandonAfter)))
+			testkit.NoError(t, os.Chmod(path, 0o644))
+			testkit.NoError(t, os.Chtimes(path, time.Time{}, time.Now().Add(-2*abandonAfter)))
 		},
 		"plain text": func(t *testing.T, _ *Pickup, path string) {
-			check(t, os.WriteFile(path, []byte("{}\ntext"), 0))
+			testkit.NoError(t, os.WriteFile(path, []byte("{}\ntext"), 0))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -214,7 +208,7 @@ func TestForgedFilesAreNotSent(t *testing.T) {
 			f := keepOne(t, socket)
 			forge(t, p, f.path)
 			// An attempt to send would fail, because the cluster has no postmaster.
-			check(t, p.EmptySpool(t.Context()))
+			testkit.NoError(t, p.EmptySpool(t.Context()))
 			_, err := os.Stat(f.path)
 			if !errors.Is(err, os.ErrNotExist) {
 				t.Errorf("the file is not removed: %v", err)
@@ -226,7 +220,7 @@ func TestForgedFilesAreNotSent(t *testing.T) {
 func TestSpoolIsBounded(t *testing.T) {
 	socket, p, _ := openSpool(t)
 	for i := range maxKept {
-		check(t, os.WriteFile(filepath.Join(p.Spool, dropDir, strconv.Itoa(i)), nil, 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(p.Spool, dropDir, strconv.Itoa(i)), nil, 0o600))
 	}
 	kept, err := Send(t.Context(), socket, &Options{To: []string{"root"}}, nil)
 	refusal, ok := errors.AsType[*Error](err)

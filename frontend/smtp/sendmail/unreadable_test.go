@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Every local user can write files that the node cannot decrypt, so their place is bounded in
@@ -15,18 +17,18 @@ func TestUnreadableFilesAreBounded(t *testing.T) {
 	socket, p, _ := openSpool(t)
 	p.EraseWithin = func() time.Duration { return time.Hour }
 	dir := filepath.Join(p.Spool, unreadableDir)
-	check(t, os.Mkdir(dir, 0o700))
+	testkit.NoError(t, os.Mkdir(dir, 0o700))
 	create := func(age time.Duration, size int64) string {
 		path := filepath.Join(dir, fmt.Sprintf("%d-X", time.Now().Add(-age).Unix()))
-		check(t, os.WriteFile(path, nil, 0o600))
-		check(t, os.Truncate(path, size))
+		testkit.NoError(t, os.WriteFile(path, nil, 0o600))
+		testkit.NoError(t, os.Truncate(path, size))
 		return path
 	}
 	create(2*time.Hour, 1)
 	recent := create(time.Minute, maxKeptBytes)
-	check(t, p.EmptySpool(t.Context()))
+	testkit.NoError(t, p.EmptySpool(t.Context()))
 	files, err := listFiles(dir)
-	check(t, err)
+	testkit.NoError(t, err)
 	if len(files) != 1 || files[0].path != recent {
 		t.Errorf("the files that remain are %v", files)
 	}
@@ -37,5 +39,5 @@ func TestUnreadableFilesAreBounded(t *testing.T) {
 		t.Errorf("a full directory gives %v", err)
 	}
 	_, err = os.Stat(f.path)
-	check(t, err)
+	testkit.NoError(t, err)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/pquerna/otp/totp"
 
 	"altmail.se/altmail/cluster/host/job"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -67,7 +67,7 @@ func TestLink(t *testing.T) {
 	s.rules.Domains.StolenEpoch = func() (uint32, error) { return 1, nil }
 	b.get(link).want(404, "expired")
 	link = s.makeLink(anna)
-	s.check(s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
+	testkit.NoError(t, s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
 	b.post(link, "new", password, "again", password).want(403, "suspended")
 }
 
@@ -80,7 +80,7 @@ func TestSessionEnds(t *testing.T) {
 			s.logIn(anna).post("password", "password", password, "new", newPassword, "again", newPassword).want(200, "is set").get("data").want(200, anna)
 		},
 		"operator": func(s *site, _ *browser) {
-			s.check(s.rules.Accounts.SetPassword(s.Context(), anna, nil, []byte(password), ""))
+			testkit.NoError(t, s.rules.Accounts.SetPassword(s.Context(), anna, nil, []byte(password), ""))
 		},
 		"close": func(s *site, _ *browser) {
 			s.logIn(anna).post("data/close", "password", password, "address", anna).want(200, "is closed")
@@ -123,7 +123,7 @@ func TestRecoveryCode(t *testing.T) {
 	next := use(anna, strings.ToUpper(code)).want(200, "is set").readElement("secret")
 	use(anna, code).want(403, "recovery code is wrong")
 	// A thief may have made the code.
-	s.check(s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
+	testkit.NoError(t, s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	use(anna, next).want(403, "recovery code is wrong")
 }
 
@@ -132,7 +132,7 @@ func TestTOTP(t *testing.T) {
 	b, other := s.logIn(anna), s.logIn(anna)
 	recovery := b.makeCode()
 	key := b.get("totp").readElement("key")
-	now := func() string { return must(totp.GenerateCode(key, s.Now())) }
+	now := func() string { return testkit.Must(totp.GenerateCode(key, s.Now())) }
 	b.post("totp/on", "secret", key, "code", "x", "password", password).want(422, key)
 	b.post("totp/on", "secret", key, "code", now(), "password", password).want(200, "is on")
 	other.wantLoggedOut()
@@ -171,8 +171,8 @@ func (c *countingThrottle) Try(_ context.Context, _ net.Addr, claim sasl.Claim, 
 
 func TestGuessesAreThrottled(t *testing.T) {
 	s, throttle := newSite(t), new(countingThrottle)
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
-	s.check(s.lock(bo))
+	s.handler = testkit.Must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
+	testkit.NoError(t, s.lock(bo))
 	b := s.logIn(anna)
 	b.post("login", "address", anna, "password", "a", "code", "1").want(403, "wrong")
 	b.post("recover", "address", anna, "code", "b", "new", newPassword, "again", newPassword).want(403, "wrong")
@@ -211,7 +211,7 @@ func TestAppPasswords(t *testing.T) {
 	checker := s.access.Auth.(*auth.Authenticator)
 	byPrinter, byPassword, kicks := s.wantClient("submission", printer, true), s.wantClient("submission", password, true), s.kicks.Load()
 	b.post("apps/remove", "app", "Printer").want(200, "is removed")
-	if must(checker.StillValid(t.Context(), byPrinter)) || !must(checker.StillValid(t.Context(), byPassword)) || s.kicks.Load() == kicks {
+	if testkit.Must(checker.StillValid(t.Context(), byPrinter)) || !testkit.Must(checker.StillValid(t.Context(), byPassword)) || s.kicks.Load() == kicks {
 		t.Error("the removal ends the wrong logins")
 	}
 	b.post("password", "password", password, "new", newPassword, "again", newPassword, "keep", "on").want(200, "is set")
@@ -222,16 +222,16 @@ func TestAppPasswords(t *testing.T) {
 }
 
 func TestLockedAccount(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	s := newSite(t)
 	s.deliver(anna, "", "first") // the mails about app passwords wait for it
 	before := s.logIn(anna).addApp("before", "imap")
 	code, _, err := s.access.LockAccount(t.Context(), anna, []byte(password))
-	s.check(err)
+	testkit.NoError(t, err)
 	wantMail := func(password string) {
 		t.Helper()
 		id := s.wantClient("imap", password, true)
-		if id.Key == nil || must(s.Commit.ResealMail(t.Context(), must(s.open(anna).With(id.Key)))) != 1 {
+		if id.Key == nil || testkit.Must(s.Commit.ResealMail(t.Context(), testkit.Must(s.open(anna).With(id.Key)))) != 1 {
 			t.Fatal("the login does not open the mail")
 		}
 		s.deliver(anna, "", "more")
@@ -244,7 +244,7 @@ func TestLockedAccount(t *testing.T) {
 	code = b.post("recover", "address", anna, "code", code, "new", newPassword, "again", newPassword).want(200, "is set").readElement("secret")
 	wantMail(newPassword)
 	link, _, err := s.access.ReclaimAccount(t.Context(), anna, "")
-	s.check(err)
+	testkit.NoError(t, err)
 	s.wantClient("imap", newPassword, false)
 	b.post("recover", "address", anna, "code", code, "new", password, "again", password).want(403, "wrong")
 	if _, err := s.rules.Accounts.UnlockAccount(t.Context(), anna, []byte(newPassword)); err == nil {
@@ -256,9 +256,9 @@ func TestLockedAccount(t *testing.T) {
 	wantMail(password)
 
 	app := b.addApp("kept", "imap")
-	must(s.rules.Accounts.UnlockAccount(t.Context(), anna, []byte(password)))
+	testkit.Must(s.rules.Accounts.UnlockAccount(t.Context(), anna, []byte(password)))
 	s.wantClient("imap", app, true)
-	s.check(s.lock(anna))
+	testkit.NoError(t, s.lock(anna))
 	s.deliver(anna, "", "locked again")
 	wantMail(app)
 }
@@ -270,10 +270,10 @@ func TestStolenAccount(t *testing.T) {
 	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
 	thief.post("filter", "password", password, "on", "on", "script", `redirect "thief@example.net";`).want(200, "is saved")
 	a := s.open(anna)
-	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
+	testkit.NoError(t, s.Commit.SetACL(t.Context(), a, testkit.Must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 
 	fresh, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
-	if s.check(err); len(notes) != 4 {
+	if testkit.NoError(t, err); len(notes) != 4 {
 		t.Error(notes)
 	}
 	thief.wantLoggedOut()
@@ -284,7 +284,7 @@ func TestStolenAccount(t *testing.T) {
 	if _, _, _, err := s.access.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
 		t.Errorf("SCRAM: %v", err)
 	}
-	if len(must(a.Forwards(anna))) > 0 || must(userscript.ReadVacation(a)).Script != "" || len(must(a.As(s.open(bo).ID()).Granted())) > 0 {
+	if len(testkit.Must(a.Forwards(anna))) > 0 || testkit.Must(userscript.ReadVacation(a)).Script != "" || len(testkit.Must(a.As(s.open(bo).ID()).Granted())) > 0 {
 		t.Error("the thief still gets mail")
 	}
 	_, path, _ := strings.Cut(fresh.URL, Path)
@@ -296,8 +296,8 @@ func TestStolenAccount(t *testing.T) {
 func TestStolenClosedAccount(t *testing.T) {
 	s := newSite(t)
 	a := s.open(anna)
-	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
-	must(s.rules.Closures.CloseAccount(t.Context(), anna, true))
+	testkit.NoError(t, s.Commit.SetACL(t.Context(), a, testkit.Must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
+	testkit.Must(s.rules.Closures.CloseAccount(t.Context(), anna, true))
 	_, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
 	if err != nil || !strings.Contains(strings.Join(notes, "\n"), bo) {
 		t.Errorf("notes %q, error %v", notes, err)
@@ -307,7 +307,7 @@ func TestStolenClosedAccount(t *testing.T) {
 func TestHistory(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	id, recorder := s.wantClient("imap", b.addApp("phone", "imap"), true), must(s.access.NewRecorder())
+	id, recorder := s.wantClient("imap", b.addApp("phone", "imap"), true), testkit.Must(s.access.NewRecorder())
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -317,7 +317,7 @@ func TestHistory(t *testing.T) {
 	}
 	before, _ := s.Directory().Applied()
 	wg.Go(func() { <-new(job.Runner).Start(ctx, job.Job{Step: recorder.Step, Wake: recorder.Wakeups()}) })
-	for len(must(access.ReadHistory(s.open(anna))).Recent) < 20 {
+	for len(testkit.Must(access.ReadHistory(s.open(anna))).Recent) < 20 {
 		runtime.Gosched()
 	}
 	if after, _ := s.Directory().Applied(); after-before != 20 {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pquerna/otp"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/provider/provision"
 )
@@ -56,14 +57,14 @@ func TestPageWithoutLinks(t *testing.T) {
 func TestRefusalLinksToPayment(t *testing.T) {
 	s := newSite(t)
 	s.provider = hostileProvider
-	must(s.rules.Terms.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
+	testkit.Must(s.rules.Terms.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
 	s.logIn(anna).post("undelete").want(422, `until it is paid for. <a href="https://example.org/pay">Pay</a>`)
 }
 
 func TestTOTPIssuerIsProvider(t *testing.T) {
 	s := newSite(t)
-	user := &access.User{Login: must(s.Lookup.Login(t.Context(), anna))}
-	secret := must(s.access.ProposeTOTP(user, "")).Secret()
+	user := &access.User{Login: testkit.Must(s.Lookup.Login(t.Context(), anna))}
+	secret := testkit.Must(s.access.ProposeTOTP(user, "")).Secret()
 	long := strings.Repeat("å", 50)
 	for name, want := range map[string]string{
 		"altmail":            "example.org",
@@ -71,7 +72,7 @@ func TestTOTPIssuerIsProvider(t *testing.T) {
 		long:                 long,
 	} {
 		s.provider.Name = name
-		key := must(otp.NewKeyFromURL(must(s.access.ProposeTOTP(user, secret)).URL()))
+		key := testkit.Must(otp.NewKeyFromURL(testkit.Must(s.access.ProposeTOTP(user, secret)).URL()))
 		if key.Issuer() != want || key.AccountName() != anna || key.Secret() != secret {
 			t.Errorf("%q: %s", name, key)
 		}

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore/lookup"
@@ -17,8 +18,8 @@ func TestOwnDomain(t *testing.T) {
 	dns := provisiontest.PublishProvider(t, s.rules.Domains)
 	b := s.logIn(anna).get("domains").want(200, "does not include own domains")
 	b.post("domains/add", "domain", firm).want(422, "does not include own domains")
-	must(s.rules.Plans.SetPlan(s.Context(), "plus", func(p *lookup.Plan) { p.Domains = 1 }))
-	must(s.rules.Terms.SetTerms(s.Context(), anna, provision.TermsChange{Plan: "plus"}))
+	testkit.Must(s.rules.Plans.SetPlan(s.Context(), "plus", func(p *lookup.Plan) { p.Domains = 1 }))
+	testkit.Must(s.rules.Terms.SetTerms(s.Context(), anna, provision.TermsChange{Plan: "plus"}))
 
 	b.post("domains/add", "domain", "Räv.example").want(200, "Not verified yet")
 	b.post("domains/check", "name", firm).want(200, "could not verify")
@@ -37,7 +38,7 @@ func TestOwnDomain(t *testing.T) {
 	other.post("domains/remove", "name", firm, "password", password)
 
 	for i := 2; i < provision.MaxDomainAddresses; i++ {
-		s.check(s.rules.Addresses.AddDomainAddress(s.Context(), s.open(anna).ID(), fmt.Sprintf("name%d@%s", i, firm)))
+		testkit.NoError(t, s.rules.Addresses.AddDomainAddress(s.Context(), s.open(anna).ID(), fmt.Sprintf("name%d@%s", i, firm)))
 	}
 	b.post("domains/add-address", "name", firm, "local", "more").want(422, "at most 100").want(422, "Show more")
 	b.post("domains/remove-address", "name", firm, "address", "*@"+firm).want(200, "The catch-all is off")

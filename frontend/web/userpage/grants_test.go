@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
@@ -25,8 +26,8 @@ func (s *site) readInbox() (texts []string) {
 	a := s.open(anna)
 	v := a.Read()
 	defer v.Close()
-	s.check(v.Messages(must(v.MailboxByName("INBOX")).ID, mailstore.UIDSet{{First: 1, Last: 1000}}, func(m *mailstore.Message) error {
-		body := must(a.OpenBody(s.Context(), must(v.Content(m.Content))))
+	testkit.NoError(s, v.Messages(testkit.Must(v.MailboxByName("INBOX")).ID, mailstore.UIDSet{{First: 1, Last: 1000}}, func(m *mailstore.Message) error {
+		body := testkit.Must(a.OpenBody(s.Context(), testkit.Must(v.Content(m.Content))))
 		defer body.Close()
 		text, err := io.ReadAll(quotedprintable.NewReader(io.NewSectionReader(body, 0, body.Size())))
 		texts = append(texts, string(text))
@@ -43,7 +44,7 @@ func (s *site) asOperator() context.Context {
 
 // recordLogin gives Anna a history, as the node does after her first login.
 func (s *site) recordLogin() {
-	s.check(commit.ChangeAccountRecord(s.Context(), s.Commit, s.open(anna).ID(), "logins", func(h *access.History) error {
+	testkit.NoError(s, commit.ChangeAccountRecord(s.Context(), s.Commit, s.open(anna).ID(), "logins", func(h *access.History) error {
 		h.Recent = []access.Login{{Time: s.Now()}}
 		return nil
 	}))
@@ -55,7 +56,9 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 	b, a := s.logIn(anna), s.open(anna)
 	b.get("access").want(200, "There are no app passwords")
 	b.post("aliases/add", "name", "shop", "domain", "example.org").want(200, "is added")
-	putScript := func(name, text string) { must(userscript.PutScript(t.Context(), s.Commit, a, name, []byte(text))) }
+	putScript := func(name, text string) {
+		testkit.Must(userscript.PutScript(t.Context(), s.Commit, a, name, []byte(text)))
+	}
 	putScript("stored", `redirect "stored@example.net";`)
 	steps := []struct {
 		sentence string
@@ -72,14 +75,14 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 			b.post("forwarding", "address", anna, "targets", "main@example.net", "password", password).want(200, "is saved")
 		}},
 		{"Mail to shop@example.org is forwarded to alias@example.net.", func() {
-			s.check(s.rules.Addresses.SetForward(s.asOperator(), "shop@example.org", []string{"alias@example.net"}))
+			testkit.NoError(t, s.rules.Addresses.SetForward(s.asOperator(), "shop@example.org", []string{"alias@example.net"}))
 		}},
-		{"bo@example.org may send mail as anna@example.org.", func() { s.check(s.rules.Addresses.SetSenders(s.asOperator(), anna, []string{bo})) }},
+		{"bo@example.org may send mail as anna@example.org.", func() { testkit.NoError(t, s.rules.Addresses.SetSenders(s.asOperator(), anna, []string{bo})) }},
 		{`The folder "Archive" is shared with bo@example.org.`, func() {
 			b.post("access/share", "mailbox", "Archive", "user", bo, "password", password).want(200, "is shared")
 		}},
 		{`The app password "phone" may use imap.`, func() { b.post("apps/add", "name", "phone", "scope", "imap", "password", password) }},
-		{"Your provider has made a link", func() { must(s.access.CreateLink(s.asOperator(), anna, "")) }},
+		{"Your provider has made a link", func() { testkit.Must(s.access.CreateLink(s.asOperator(), anna, "")) }},
 	}
 	for i, step := range steps {
 		step.add()
@@ -91,14 +94,14 @@ func TestEveryGrantIsListedAndMailed(t *testing.T) {
 	for _, step := range steps {
 		b.get("access").want(200, step.sentence)
 	}
-	s.check(userscript.DeleteScript(t.Context(), s.Commit, a, "later"))
-	s.check(userscript.RenameScript(t.Context(), s.Commit, a, "stored", "Later.sieve"))
-	s.check(userscript.ActivateScript(t.Context(), s.Commit, a, ""))
-	s.check(userscript.ActivateScript(t.Context(), s.Commit, a, "Later.sieve"))
+	testkit.NoError(t, userscript.DeleteScript(t.Context(), s.Commit, a, "later"))
+	testkit.NoError(t, userscript.RenameScript(t.Context(), s.Commit, a, "stored", "Later.sieve"))
+	testkit.NoError(t, userscript.ActivateScript(t.Context(), s.Commit, a, ""))
+	testkit.NoError(t, userscript.ActivateScript(t.Context(), s.Commit, a, "Later.sieve"))
 	if inbox := s.readInbox()[len(steps):]; len(inbox) != 2 || strings.Count(fmt.Sprint(inbox), "stored@example.net") != 2 {
 		t.Errorf("a stored script begins to run by its new name and by its activation, and the mails are %q", inbox)
 	}
-	if queued := must(a.Sending(s.Now())).Entries; queued > 0 {
+	if queued := testkit.Must(a.Sending(s.Now())).Entries; queued > 0 {
 		t.Errorf("%d notices go to the new targets", queued)
 	}
 }
@@ -111,7 +114,7 @@ func TestUserEndsShareAndLink(t *testing.T) {
 	b.post("access/share", "mailbox", "INBOX", "user", bo, "write", "on", "password", password).want(200, "Rights: lrswite")
 	form := regexp.MustCompile(`name="box" value="(\d+)"><input type="hidden" name="grantee" value="(\w+)"`).FindStringSubmatch(b.body)
 	b.post("access/unshare", "box", form[1], "grantee", form[2]).want(200, "has ended")
-	if shared := must(s.open(anna).As(s.open(bo).ID()).Granted()); len(shared) > 0 {
+	if shared := testkit.Must(s.open(anna).As(s.open(bo).ID()).Granted()); len(shared) > 0 {
 		t.Errorf("Bo still has %v", shared)
 	}
 	b.post("access/cancel-link").want(200, "There are no app passwords")
@@ -121,7 +124,7 @@ func TestUserEndsShareAndLink(t *testing.T) {
 func TestMailsAboutGrantsAreBounded(t *testing.T) {
 	s := newSite(t)
 	forward := func(i int) {
-		s.check(s.rules.Addresses.SetOwnForward(t.Context(), s.open(anna).ID(), anna, []string{fmt.Sprint(i, "@example.net")}))
+		testkit.NoError(t, s.rules.Addresses.SetOwnForward(t.Context(), s.open(anna).ID(), anna, []string{fmt.Sprint(i, "@example.net")}))
 	}
 	for i := range 25 {
 		forward(i)
@@ -139,7 +142,7 @@ func TestMailsAboutGrantsAreBounded(t *testing.T) {
 // An import refuses an account that has mail.
 func TestSetupOfNewAccountIsNotMailed(t *testing.T) {
 	s := newSite(t)
-	s.check(s.rules.Addresses.SetForward(s.asOperator(), anna, []string{"anna@example.net"}))
+	testkit.NoError(t, s.rules.Addresses.SetForward(s.asOperator(), anna, []string{"anna@example.net"}))
 	if inbox := s.readInbox(); len(inbox) > 0 {
 		t.Error(inbox)
 	}
@@ -150,7 +153,7 @@ func TestMailAboutAppPasswordWaitsForFirstMail(t *testing.T) {
 		"delivery": func(s *site) { s.deliver(anna, "Junk", "first") },
 		"append": func(s *site) {
 			a, m := s.open(anna), commit.Message{Raw: []byte("Subject: x\r\n\r\n"), HeaderLen: 14}
-			must(s.Commit.Append(s.Context(), a, must(a.Mailbox("Sent")).ID, []commit.AppendMessage{{Message: m}}, 0))
+			testkit.Must(s.Commit.Append(s.Context(), a, testkit.Must(a.Mailbox("Sent")).ID, []commit.AppendMessage{{Message: m}}, 0))
 		},
 	} {
 		t.Run(way, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/userscript"
@@ -22,7 +23,7 @@ import (
 // The throttle counts a repeated guess once, and an account without TOTP ignores the code.
 func TestCodeHidesNoGuess(t *testing.T) {
 	s, throttle := newSite(t), new(countingThrottle)
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = testkit.Must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
 	b := s.newBrowser()
 	b.post("login", "address", anna, "password", "summer", "code", "2026").want(403, "wrong")
 	b.post("login", "address", anna, "password", "summer2026").want(403, "wrong")
@@ -35,10 +36,10 @@ func TestStolenAccountLosesTOTP(t *testing.T) {
 	s := newSite(t)
 	thief := s.logIn(anna)
 	key := thief.get("totp").readElement("key")
-	thief.post("totp/on", "secret", key, "code", must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
+	thief.post("totp/on", "secret", key, "code", testkit.Must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
 	_, _, err := s.access.ReclaimAccount(t.Context(), anna, "")
-	s.check(err)
-	s.check(s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	s.logIn(anna)
 }
 
@@ -48,10 +49,10 @@ func TestReclaimSuspended(t *testing.T) {
 	thief, a := s.logIn(anna), s.open(anna)
 	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
 	thief.post("filter", "password", password, "on", "on", "script", "discard;").want(200, "is saved")
-	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
-	s.check(s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
+	testkit.NoError(t, s.Commit.SetACL(t.Context(), a, testkit.Must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
+	testkit.NoError(t, s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
 	link, notes, err := s.access.ReclaimAccount(t.Context(), anna, "")
-	if s.check(err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || must(userscript.ReadVacation(a)).Script != "" {
+	if testkit.NoError(t, err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || testkit.Must(userscript.ReadVacation(a)).Script != "" {
 		t.Error(link, notes)
 	}
 }
@@ -70,10 +71,10 @@ func TestChangeDuringReclaim(t *testing.T) {
 		t.Run(path, func(t *testing.T) {
 			s := newSite(t)
 			thief, a := s.logIn(anna), s.open(anna)
-			s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
+			s.handler = testkit.Must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
 			thief.post(path, "password", password, "on", "on", "script", "discard;", "address", anna, "targets", "thief@example.net", "mailbox", "INBOX", "user", bo,
 				"field", "subject", "text", "x", "forward", "thief@example.net").want(403, "not logged in")
-			if len(must(a.Forwards(anna))) > 0 || len(must(a.As(s.open(bo).ID()).Granted())) > 0 || must(userscript.ReadVacation(a)).Script != "" {
+			if len(testkit.Must(a.Forwards(anna))) > 0 || len(testkit.Must(a.As(s.open(bo).ID()).Granted())) > 0 || testkit.Must(userscript.ReadVacation(a)).Script != "" {
 				t.Error("the thief's change stays")
 			}
 		})
@@ -108,5 +109,5 @@ func TestAliasHidesOwner(t *testing.T) {
 	if _, err := s.Lookup.FindGrantee(t.Context(), "hiddeN", "example.org"); !errors.Is(err, mailstore.ErrNoAddress) {
 		t.Errorf("sharing with the alias: %v", err)
 	}
-	must(s.Lookup.FindGrantee(t.Context(), "bo", "example.org"))
+	testkit.Must(s.Lookup.FindGrantee(t.Context(), "bo", "example.org"))
 }

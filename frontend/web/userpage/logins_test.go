@@ -6,6 +6,7 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/lookup"
@@ -20,7 +21,9 @@ func (s *site) wantClients(password string, want error) {
 	}
 }
 
-func (s *site) countNotices() int { return int(must(s.open(anna).Mailbox(lookup.Inbox)).UIDNext - 1) }
+func (s *site) countNotices() int {
+	return int(testkit.Must(s.open(anna).Mailbox(lookup.Inbox)).UIDNext - 1)
+}
 
 func TestOnlyAppPasswords(t *testing.T) {
 	for name, locked := range map[string]bool{"plain": false, "locked": true} {
@@ -28,25 +31,25 @@ func TestOnlyAppPasswords(t *testing.T) {
 			s := newSite(t)
 			if locked {
 				_, _, err := s.access.LockAccount(t.Context(), anna, []byte(password))
-				s.check(err)
+				testkit.NoError(t, err)
 			}
 			s.deliver(anna, "", "first")
 			b := s.logIn(anna)
 			app := b.addApp("Phone", "imap")
-			earlier := must(s.tryClient("imap", anna, password)) // the password is now cached
+			earlier := testkit.Must(s.tryClient("imap", anna, password)) // the password is now cached
 			kicks := s.kicks.Load()
 
 			b.post("totp/apps-only", "on", "on", "password", newPassword).want(403, "Your password is wrong")
 			b.post("totp/apps-only", "on", "on", "password", password).want(200, "only with app passwords")
 			s.wantClients(password, sasl.ErrCredentials)
-			if id := must(s.tryClient("imap", anna, app)); (id.Key != nil) != locked {
+			if id := testkit.Must(s.tryClient("imap", anna, app)); (id.Key != nil) != locked {
 				t.Errorf("the app password gives the key %v", id.Key)
 			}
 			if _, _, _, err := s.access.Auth.Scram(t.Context(), anna); !errors.Is(err, sasl.ErrCredentials) {
 				t.Errorf("SCRAM: %v", err)
 			}
 			checker := s.access.Auth.(*auth.Authenticator)
-			if must(checker.StillValid(t.Context(), earlier)) || checker.Confirm(t.Context(), earlier, s.Lookup.Now()) == nil {
+			if testkit.Must(checker.StillValid(t.Context(), earlier)) || checker.Confirm(t.Context(), earlier, s.Lookup.Now()) == nil {
 				t.Error("an earlier login is still valid")
 			}
 			if s.kicks.Load() == kicks {
@@ -78,7 +81,7 @@ func TestPasswordInWindows1252(t *testing.T) {
 func TestOnlyAppPasswordsHidesSuspension(t *testing.T) {
 	s := newSite(t)
 	s.logIn(anna).post("totp/apps-only", "on", "on", "password", password).want(200, "only with app passwords")
-	s.check(s.Commit.SuspendAccount(t.Context(), s.open(anna).ID()))
+	testkit.NoError(t, s.Commit.SuspendAccount(t.Context(), s.open(anna).ID()))
 	s.wantClients(password, sasl.ErrCredentials)
 }
 
@@ -90,16 +93,16 @@ func TestSupportResetsOnlyTheSecondStep(t *testing.T) {
 	b.makeCode()
 	b.post("totp/apps-only", "on", "on", "password", password)
 	secret := b.get("totp").readElement("key")
-	b.post("totp/on", "secret", secret, "code", must(totp.GenerateCode(secret, s.Now())), "password", password).want(200, "is on")
+	b.post("totp/on", "secret", secret, "code", testkit.Must(totp.GenerateCode(secret, s.Now())), "password", password).want(200, "is on")
 	s.newBrowser().post("login", "address", anna, "password", password).want(403, "is wrong")
 
 	notices := s.countNotices()
 	for _, wasOn := range []bool{true, false} {
-		if got := must(s.access.ResetTOTP(t.Context(), anna)); got != wasOn || s.countNotices() != notices+1 {
+		if got := testkit.Must(s.access.ResetTOTP(t.Context(), anna)); got != wasOn || s.countNotices() != notices+1 {
 			t.Errorf("two-step login was on: %t; %d new mails", got, s.countNotices()-notices)
 		}
 	}
 	s.logIn(anna).get("password").want(200, "You have a recovery code")
-	must(s.tryClient("imap", anna, app))
+	testkit.Must(s.tryClient("imap", anna, app))
 	s.wantClients(password, sasl.ErrCredentials)
 }

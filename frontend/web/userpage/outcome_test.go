@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 )
 
@@ -22,7 +23,7 @@ func (b *browser) wantNo(text string) *browser {
 func TestOutcomeBytes(t *testing.T) {
 	const want = `{"notice":"n","warning":"w","secret":{"title":"t","value":"v","advice":"a"},"payer":"1",` +
 		`"closure":{"erasure":"e","renews":true},"expires":2}`
-	if got := must(json.Marshal(outcome{"n", "w", &secret{"t", "v", "a"}, 1, &closure{"e", true}, 2})); string(got) != want {
+	if got := testkit.Must(json.Marshal(outcome{"n", "w", &secret{"t", "v", "a"}, 1, &closure{"e", true}, 2})); string(got) != want {
 		t.Errorf("%s", got)
 	}
 }
@@ -91,7 +92,7 @@ func TestNoFormCallsUselessChangeSaved(t *testing.T) {
 	b.post("aliases/add", "name", "shops@example.org")
 	b.post("aliases/change", "alias", "shops@example.org", "off", "on")
 	wantWarning(forward("Shops@example.org", "a@example.net"), "switch this alias on")
-	s.check(s.Commit.SetSending(t.Context(), s.open(anna).ID(), nil, new(true)))
+	testkit.NoError(t, s.Commit.SetSending(t.Context(), s.open(anna).ID(), nil, new(true)))
 	wantWarning(forward(anna, "a@example.net"), "is held")
 	wantWarning(b.saveScript(four), "is held")
 	wantWarning(b.post("vacation", "on", "on", "text", "Away"), "is held")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pquerna/otp/totp"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/provision/provisiontest"
@@ -23,8 +24,8 @@ const spare = "anna@example.net"
 // takeLinks empties the queue, and returns the paths of the links in its mail to an address.
 func (s *site) takeLinks(to string) (links []string) {
 	s.Helper()
-	s.check(s.Lookup.Queue(s.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
-		body := must(e.Open(s.Context()))
+	testkit.NoError(s, s.Lookup.Queue(s.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
+		body := testkit.Must(e.Open(s.Context()))
 		defer body.Close()
 		text, err := io.ReadAll(quotedprintable.NewReader(io.NewSectionReader(body, 0, body.Size())))
 		link := regexp.MustCompile(`(confirm|reset)/\w+`).FindString(string(text))
@@ -37,7 +38,7 @@ func (s *site) takeLinks(to string) (links []string) {
 		return err
 	}))
 	_, _, err := s.Commit.ChangeQueue(s.Context(), commit.QueueDrop, lookup.QueueFilter{})
-	s.check(err)
+	testkit.NoError(s, err)
 	return links
 }
 
@@ -69,8 +70,8 @@ func TestRecoveryAddress(t *testing.T) {
 	s := newSite(t)
 	b := s.addSpare().get("access").want(200, spare)
 	rights, _, err := access.ListRights(t.Context(), s.Lookup, 0)
-	s.check(err)
-	exported := must(s.access.DescribeAccess(s.open(anna), func(time.Time) bool { return true }))
+	testkit.NoError(t, err)
+	exported := testkit.Must(s.access.DescribeAccess(s.open(anna), func(time.Time) bool { return true }))
 	for _, report := range []any{rights, exported, s.readInbox()} {
 		if !strings.Contains(fmt.Sprint(report), spare) {
 			t.Errorf("the address is not in %v", report)
@@ -80,7 +81,7 @@ func TestRecoveryAddress(t *testing.T) {
 	s.newBrowser().get(first).want(200, "New password")
 	s.resetBy(strings.Replace(first, "reset", "link", 1)).want(404, "link")
 	s.resetBy(first).want(200, "password is set")
-	must(s.tryClient("imap", anna, newPassword))
+	testkit.Must(s.tryClient("imap", anna, newPassword))
 	b.wantLoggedOut()
 	s.resetBy(first).want(404, "was used")
 	s.resetBy(second).want(404, "was used")
@@ -132,7 +133,7 @@ func TestRecoveryAddressIsElsewhere(t *testing.T) {
 	for _, address := range []string{anna, "free@EXAMPLE.org", "a@localhost", "a@[127.0.0.1]", "a>,<b@example.net", "a\r\nb@example.net"} {
 		b.proposeAddress(address).want(422, "is not a")
 	}
-	s.check(s.Commit.AddDomain(t.Context(), "example.net"))
+	testkit.NoError(t, s.Commit.AddDomain(t.Context(), "example.net"))
 	for _, path := range []string{"recovery", "", "domains"} {
 		b.get(path).want(200, "gets no links")
 	}
@@ -143,12 +144,12 @@ func TestRecoveryAddressKeepsSecondStep(t *testing.T) {
 	s := newSite(t)
 	b := s.addSpare()
 	key := b.get("totp").readElement("key")
-	b.post("totp/on", "secret", key, "code", must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
+	b.post("totp/on", "secret", key, "code", testkit.Must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
 	link := s.askForLinks(anna, spare)[0]
 	s.resetBy(link).want(403, "authenticator app is wrong")
 	s.resetBy(link, "code", "12345").want(403, "authenticator app is wrong")
 	s.Advance(time.Minute)
-	s.resetBy(link, "code", must(totp.GenerateCode(key, s.Now()))).want(200, "password is set").get("totp").want(200, "It is on")
+	s.resetBy(link, "code", testkit.Must(totp.GenerateCode(key, s.Now()))).want(200, "password is set").get("totp").want(200, "It is on")
 }
 
 func TestRecoveryAddressOpensNoClosedAccount(t *testing.T) {
@@ -158,7 +159,7 @@ func TestRecoveryAddressOpensNoClosedAccount(t *testing.T) {
 	link := s.askForLinks(anna, spare)[0]
 	s.resetBy(link).wantPayLink(anna).wantLoggedOut()
 	s.setTerms(anna, provision.TermsChange{PaidUntil: "2099-01-01"})
-	s.check(s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
+	testkit.NoError(t, s.rules.Accounts.SuspendAccount(t.Context(), anna, true))
 	s.resetBy(link).want(403, "suspended")
 }
 
@@ -166,18 +167,18 @@ func TestRecoveryAddressEnds(t *testing.T) {
 	change := []string{"password", password, "new", password, "again", password}
 	for name, end := range map[string]func(b *browser){
 		"removed": func(b *browser) { b.post("recovery/remove", "password", password) },
-		"erased":  func(b *browser) { must(b.rules.Closures.EraseAccount(b.Context(), anna)) },
+		"erased":  func(b *browser) { testkit.Must(b.rules.Closures.EraseAccount(b.Context(), anna)) },
 		"new password": func(b *browser) {
 			b.post("password", append(change, "keep-recovery", "on")...).makeCode()
 			b.post("password", change...).want(200, spare+" is no longer")
 		},
 		"reclaimed": func(b *browser) {
 			_, _, err := b.access.ReclaimAccount(b.Context(), anna, "")
-			b.check(err)
+			testkit.NoError(t, err)
 		},
 		"locked": func(b *browser) {
 			_, _, err := b.access.LockAccount(b.Context(), anna, []byte(password))
-			b.check(err)
+			testkit.NoError(t, err)
 			b.logIn(anna).proposeAddress(spare).want(422, "is locked")
 		},
 	} {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
@@ -32,17 +33,17 @@ func (s *site) victim() (*browser, url.Values) {
 	b.addRule("subject", "private words", "flag", "on").want(200, "is added")
 	b.post("blocked/add", "sender", "pest.example").want(200, "is blocked")
 	a := s.open(bo)
-	s.check(s.Commit.ChangeTerms(s.Context(), a.ID(), func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
+	testkit.NoError(s, s.Commit.ChangeTerms(s.Context(), a.ID(), func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
 	s.deliver(bo, "Archive", "private mail")
 	s.deliver(bo, "", "private mail")
-	s.check(s.Commit.Delete(s.Context(), a, "Archive"))
+	testkit.NoError(s, s.Commit.Delete(s.Context(), a, "Archive"))
 	return b, url.Values{
 		"address": {bo}, "account": {bo}, "alias": {"bos.alias@example.org"}, "name": {"bos"}, "domain": {"example.org"}, "app": {"private app"},
-		"session": {must(s.access.ResumeSession(s.Context(), b.cookie)).ListSessions()[0].ID()}, "mailbox": {"Archive"}, "search": {bo},
+		"session": {testkit.Must(s.access.ResumeSession(s.Context(), b.cookie)).ListSessions()[0].ID()}, "mailbox": {"Archive"}, "search": {bo},
 		"targets": {"thief@example.net"}, "scope": {"imap"}, "text": {"x"}, "script": {"discard;"}, "on": {"on"}, "off": {"on"},
 		"trash": {"86400"}, "junk": {"86400"}, "inbox": {"on"},
 		"zone": {"Asia/Tokyo"}, "sender": {"friend@example.net"}, "entry": {"pest.example"},
-		"rule": {must(userscript.ReadRules(a)).List[0].ID()},
+		"rule": {testkit.Must(userscript.ReadRules(a)).List[0].ID()},
 		"new":  {password}, "again": {password},
 	}
 }
@@ -67,7 +68,7 @@ func (b *browser) readBody() string {
 	}
 	var all strings.Builder
 	for _, f := range z.File {
-		must(io.Copy(&all, must(f.Open())))
+		testkit.Must(io.Copy(&all, testkit.Must(f.Open())))
 	}
 	return all.String()
 }
@@ -153,17 +154,17 @@ func TestActionsNeedPassword(t *testing.T) {
 func TestPageSize(t *testing.T) {
 	s := newSite(t)
 	b, a, wide := s.logIn(anna), s.open(anna), func(n int) string { return strings.Repeat(`"`, n) }
-	s.check(s.Commit.ChangeTerms(t.Context(), a.ID(), func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
+	testkit.NoError(t, s.Commit.ChangeTerms(t.Context(), a.ID(), func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
 	for i := range 50 {
 		b.addApp(fmt.Sprint(i, wide(62)), "imap")
 		alias, name := fmt.Sprint(i, strings.Repeat("&", 62), "@example.org"), fmt.Sprint(i, wide(200))
-		s.check(s.Commit.AddAddress(t.Context(), a.ID(), alias))
-		s.check(s.Commit.SetForward(t.Context(), alias, []string{strings.Repeat("&", 64) + "@example.net"}))
-		s.check(s.rules.Mailboxes.BlockSender(t.Context(), a.ID(), alias))
-		s.check(s.Commit.PutScript(t.Context(), a, name, []byte("keep;")))
-		must(s.Commit.Create(t.Context(), a, name, 0))
+		testkit.NoError(t, s.Commit.AddAddress(t.Context(), a.ID(), alias))
+		testkit.NoError(t, s.Commit.SetForward(t.Context(), alias, []string{strings.Repeat("&", 64) + "@example.net"}))
+		testkit.NoError(t, s.rules.Mailboxes.BlockSender(t.Context(), a.ID(), alias))
+		testkit.NoError(t, s.Commit.PutScript(t.Context(), a, name, []byte("keep;")))
+		testkit.Must(s.Commit.Create(t.Context(), a, name, 0))
 		s.deliver(anna, name, "x")
-		s.check(s.Commit.Delete(t.Context(), a, name))
+		testkit.NoError(t, s.Commit.Delete(t.Context(), a, name))
 	}
 	b.post("vacation", "on", "on", "subject", wide(userscript.MaxVacationSubject), "text", wide(userscript.MaxVacationText)).want(200, "is saved")
 	b.post("filter", "password", password, "on", "on", "script", "#"+wide(maxEdited/5-1)).want(200, "textarea")
@@ -198,7 +199,7 @@ func TestVacationKeepsFilter(t *testing.T) {
 	wantActive := func(name string, parts ...string) {
 		t.Helper()
 		got, src, _, err := s.open(anna).ActiveScript()
-		if s.check(err); got != name || slices.ContainsFunc(parts, func(p string) bool { return !strings.Contains(string(src), p) }) {
+		if testkit.NoError(t, err); got != name || slices.ContainsFunc(parts, func(p string) bool { return !strings.Contains(string(src), p) }) {
 			t.Fatalf("%s: %s", got, src)
 		}
 	}
@@ -212,7 +213,7 @@ func TestVacationKeepsFilter(t *testing.T) {
 	b.get("filter").want(200, "keep;")
 	b.post("filter", "password", password, "name", "second", "on", "on", "script", "stop;").want(200, "is saved")
 	wantActive("altmail-vacation", `:optional "second";`)
-	s.check(userscript.RenameScript(t.Context(), s.Commit, s.open(anna), "second", "third"))
+	testkit.NoError(t, userscript.RenameScript(t.Context(), s.Commit, s.open(anna), "second", "third"))
 	wantActive("altmail-vacation", `:optional "third";`)
 	b.post("filter", "password", password, "name", "altmail-vacation", "script", "stop;").want(422, "for the vacation reply")
 	b.post("vacation", "text", "Later").want(200, "Later")
@@ -224,10 +225,10 @@ func TestVacationKeepsFilter(t *testing.T) {
 func TestUndeleteLeavesOutMovedMail(t *testing.T) {
 	s := newSite(t)
 	a := s.open(anna)
-	s.check(s.Commit.SetUndeleteTime(t.Context(), a, new(time.Hour)))
+	testkit.NoError(t, s.Commit.SetUndeleteTime(t.Context(), a, new(time.Hour)))
 	s.deliver(anna, "INBOX", "moved")
 	s.deliver(anna, "Archive", "moved")
-	s.check(s.Commit.Remove(t.Context(), a, must(a.Mailbox("INBOX")).ID, mailstore.UIDSet{{First: 1, Last: 9}}))
+	testkit.NoError(t, s.Commit.Remove(t.Context(), a, testkit.Must(a.Mailbox("INBOX")).ID, mailstore.UIDSet{{First: 1, Last: 9}}))
 	b := s.logIn(anna)
 	b.post("undelete", "mailbox", "INBOX").want(200, "moved mail left out: 1.")
 	b.post("undelete", "all", "on").want(200, "Messages brought back: 1.")
@@ -235,7 +236,7 @@ func TestUndeleteLeavesOutMovedMail(t *testing.T) {
 
 func TestNoUndeleteWhileReadOnly(t *testing.T) {
 	s := newSite(t)
-	must(s.rules.Terms.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
+	testkit.Must(s.rules.Terms.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
 	if b := s.logIn(anna).post("undelete"); b.status == 200 || !strings.Contains(b.body, "read-only until it is paid for") {
 		t.Errorf("status %d\n%s", b.status, b.body)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore/commit"
@@ -24,16 +25,18 @@ func (b *browser) saveScript(text string) *browser {
 	return b.post("filter", "password", password, "on", "on", "script", text)
 }
 
-func (s *site) findRuleID(i int) string { return must(userscript.ReadRules(s.open(anna))).List[i].ID() }
+func (s *site) findRuleID(i int) string {
+	return testkit.Must(userscript.ReadRules(s.open(anna))).List[i].ID()
+}
 
 // wantActions checks what Anna's scripts do with a message that has some header fields.
 func (s *site) wantActions(header, want string) {
 	s.Helper()
 	a := s.open(anna)
 	_, src, _, err := a.ActiveScript()
-	s.check(err)
+	testkit.NoError(s, err)
 	actions, fault, err := s.rules.Notifier.Sieve.Explain(s.Context(), a, src, "x@example.net", anna, []byte(header+"\r\n\r\nText.\r\n"))
-	s.check(err)
+	testkit.NoError(s, err)
 	var words []string
 	for _, action := range actions {
 		words = slices.Concat(words, []string{action.Kind, action.Target}, action.Flags)
@@ -52,15 +55,15 @@ func TestRulesSortMail(t *testing.T) {
 	b.addRule("subject", "RÄKNING", "flag", "on").want(200, "is added")
 	b.addRule("subject", "RÄKNING", "flag", "on").want(200, "is added")
 	b.addRule("sender", "boss@", "folder", "inbox").want(200, "3. The sender")
-	must(a.Mailbox("Lists/Blå"))
-	if !slices.Contains(must(a.Subscriptions()), "Lists/Blå") {
+	testkit.Must(a.Mailbox("Lists/Blå"))
+	if !slices.Contains(testkit.Must(a.Subscriptions()), "Lists/Blå") {
 		t.Error("the folder is not subscribed")
 	}
 	s.wantActions("List-Id: <news.example>\r\nSubject: räkning", `store Lists/Blå \Seen`)
 	s.wantActions("Subject: =?iso-8859-1?q?Din_r=E4kning?=", `store INBOX \Flagged`)
 	s.wantActions("X-Spam: Yes\r\nList-Id: <news.example>", "store INBOX")
 
-	s.check(s.Commit.Rename(t.Context(), a, "Lists", "Trash/Lists"))
+	testkit.NoError(t, s.Commit.Rename(t.Context(), a, "Lists", "Trash/Lists"))
 	s.wantActions("List-Id: <news.example>", `store Lists/Blå \Seen`)
 
 	b.addRule("sender", "big.boss@", "folder", "Archive").want(200, "filter 3 takes its mail first")
@@ -82,7 +85,7 @@ func TestRulesKeepOwnScripts(t *testing.T) {
 	b.post("vacation", "on", "on", "text", "Away").want(200, "is saved")
 	b.addRule("subject", "one", "folder", "One").want(200, "is added")
 	s.wantActions("Subject: one\r\nTo: "+anna, "store One vacation x@example.net")
-	s.check(userscript.RenameScript(t.Context(), s.Commit, a, "main", "mine"))
+	testkit.NoError(t, userscript.RenameScript(t.Context(), s.Commit, a, "main", "mine"))
 	b.post("vacation", "text", "Away").want(200, "is off")
 	s.wantActions("Subject: other", "discard")
 	b.get("filter").want(200, "discard;")
@@ -92,14 +95,14 @@ func TestRulesKeepOwnScripts(t *testing.T) {
 	s.wantActions("Subject: one", "store One")
 
 	// A mail program edits the form's script, which makes it the user's own.
-	edited := string(must(a.Script("altmail-rules"))) + `fileinto "Archive";`
-	must(userscript.PutScript(t.Context(), s.Commit, a, "altmail-rules", []byte(edited)))
+	edited := string(testkit.Must(a.Script("altmail-rules"))) + `fileinto "Archive";`
+	testkit.Must(userscript.PutScript(t.Context(), s.Commit, a, "altmail-rules", []byte(edited)))
 	b.addRule("subject", "two", "folder", "Two").want(200, "is added")
 	s.wantActions("Subject: two", "store Two")
 	s.wantActions("Subject: one", "store One")
 	b.post("rules/remove", "rule", s.findRuleID(0)).want(200, "is removed")
 	s.wantActions("Subject: two", "store Archive")
-	if got := string(must(a.Script("altmail-rules"))); got != edited {
+	if got := string(testkit.Must(a.Script("altmail-rules"))); got != edited {
 		t.Errorf("the user's script is now:\n%s", got)
 	}
 }
@@ -118,7 +121,7 @@ func TestRulesForwardLikeAddresses(t *testing.T) {
 	if n := len(s.readInbox()); n != 10 {
 		t.Errorf("%d targets were announced", n)
 	}
-	must(s.rules.Plans.SetPlan(t.Context(), "plain", func(p *lookup.Plan) { p.Redirects = false }))
+	testkit.Must(s.rules.Plans.SetPlan(t.Context(), "plain", func(p *lookup.Plan) { p.Redirects = false }))
 	s.setTerms(anna, provision.TermsChange{Plan: "plain"})
 	b.addRule("subject", "x", "forward", "1@example.net").want(422, "does not include").want(422, "It forwards nothing")
 }
@@ -127,8 +130,8 @@ func TestNewRuleRevivesNoneOfThief(t *testing.T) {
 	s := newSite(t)
 	s.logIn(anna).addRule("subject", "bank", "forward", "thief@example.net").want(200, "is added")
 	_, _, err := s.access.ReclaimAccount(t.Context(), anna, "")
-	s.check(err)
-	s.check(s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
+	testkit.NoError(t, err)
+	testkit.NoError(t, s.rules.Accounts.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	b := s.logIn(anna).addRule("subject", "news", "folder", "News").want(200, "filters are off")
 	s.wantActions("Subject: bank", "store INBOX")
 	b.post("rules/remove", "rule", s.findRuleID(0))
@@ -164,11 +167,11 @@ func TestRulesMatchWhatWasMeant(t *testing.T) {
 func TestRulesReuseFolders(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	must(s.Commit.Create(t.Context(), s.open(anna), "Blå", 0))
+	testkit.Must(s.Commit.Create(t.Context(), s.open(anna), "Blå", 0))
 	b.addRule("subject", "one", "folder", "BLÅ").addRule("subject", "two", "folder", "blå/new")
 	s.wantActions("Subject: one", "store Blå")
 	s.wantActions("Subject: two", "store Blå/new")
-	must(s.Commit.Create(t.Context(), s.open(anna), "blå", 0))
+	testkit.Must(s.Commit.Create(t.Context(), s.open(anna), "blå", 0))
 	b.addRule("subject", "three", "folder", "blå")
 	s.wantActions("Subject: three", "store blå")
 }
@@ -183,7 +186,7 @@ func TestSimultaneousRulesAreAllKept(t *testing.T) {
 	s := newSite(t)
 	a := s.open(anna)
 	// A node that has crashed has left its lease behind.
-	s.check(commit.ChangeAccountRecord(t.Context(), s.Commit, a.ID(), "script-lease", func(l *map[string]any) error {
+	testkit.NoError(t, commit.ChangeAccountRecord(t.Context(), s.Commit, a.ID(), "script-lease", func(l *map[string]any) error {
 		*l = map[string]any{"holder": "gone", "taken": time.Now().Add(-time.Minute)}
 		return nil
 	}))
@@ -203,7 +206,7 @@ func TestSimultaneousRulesAreAllKept(t *testing.T) {
 		})
 	}
 	changes.Wait()
-	if rules := must(userscript.ReadRules(a)); len(rules.List) != count || !rules.On {
+	if rules := testkit.Must(userscript.ReadRules(a)); len(rules.List) != count || !rules.On {
 		t.Errorf("the rules are %+v", rules)
 	}
 }

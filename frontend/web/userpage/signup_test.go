@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/commit"
@@ -25,9 +26,9 @@ func (s *site) openShop() {
 	policy.Provider.PaymentURL = "https://stripe.example/portal"
 	policy.Schedule.CloseAfter = time.Hour
 	s.rules.Settings.Policy = func() provision.Policy { return policy }
-	s.check(s.Commit.SetPostmaster(s.Context(), s.open(bo).ID()))
-	s.check(commit.SetRecord(s.Context(), s.Commit, lookup.RecordStripe, "on"))
-	must(s.rules.Plans.SetPlan(s.Context(), "basic", func(p *lookup.Plan) {
+	testkit.NoError(s, s.Commit.SetPostmaster(s.Context(), s.open(bo).ID()))
+	testkit.NoError(s, commit.SetRecord(s.Context(), s.Commit, lookup.RecordStripe, "on"))
+	testkit.Must(s.rules.Plans.SetPlan(s.Context(), "basic", func(p *lookup.Plan) {
 		p.Sale = lookup.Sale{Description: "<39 SEK>", Prices: []string{"price_1"}, SubscribeURL: "https://stripe.example/buy?locale=sv"}
 	}))
 }
@@ -49,7 +50,7 @@ func (b *browser) signUp(name string, fields ...string) *browser {
 // wantPayLink checks that the page has the link that pays for an account.
 func (b *browser) wantPayLink(address string) *browser {
 	b.Helper()
-	reference := must(b.rules.Lookup.DerivePaymentReference(b.open(address).ID(), address))
+	reference := testkit.Must(b.rules.Lookup.DerivePaymentReference(b.open(address).ID(), address))
 	link := regexp.MustCompile(`href="(https://stripe.example/buy[^"]*)"`).FindStringSubmatch(b.body)
 	if link == nil || html.UnescapeString(link[1]) != "https://stripe.example/buy?locale=sv&client_reference_id="+reference {
 		b.Fatalf("no link with %s in:\n%s", reference, b.body)
@@ -58,7 +59,7 @@ func (b *browser) wantPayLink(address string) *browser {
 }
 
 func (s *site) setTerms(address string, ch provision.TermsChange) {
-	must(s.rules.Terms.SetTerms(s.Context(), address, ch))
+	testkit.Must(s.rules.Terms.SetTerms(s.Context(), address, ch))
 }
 
 func TestSignUp(t *testing.T) {
@@ -97,7 +98,7 @@ func TestSignUp(t *testing.T) {
 	b.want(200, "is reserved").wantPayLink(cleo).wantLoggedOut()
 
 	s.setTerms(cleo, provision.TermsChange{PaidUntil: time.Now().AddDate(0, 0, 20).Format(time.DateOnly)})
-	must(s.tryClient("imap", cleo, password))
+	testkit.Must(s.tryClient("imap", cleo, password))
 	s.logIn(cleo).wantPayLink(cleo)
 	b.post("recover", "address", cleo, "code", code, "new", newPassword, "again", newPassword).want(200, "Your recovery code")
 }
@@ -107,7 +108,7 @@ func TestSignUpListsNoCustomers(t *testing.T) {
 	s := newSite(t)
 	s.openShop()
 	throttle := auth.NewThrottle(nil)
-	s.handler = must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
+	s.handler = testkit.Must(New(Config{Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: throttle, Log: s.rules.Log}))
 	b := s.newBrowser()
 	for _, name := range []string{"anna", "bo", "an.na", "admin", "root", "abuse", "b-o"} {
 		b.signUp(name).want(422, "not available")
@@ -125,7 +126,7 @@ func TestClosedAccountReachesPayment(t *testing.T) {
 	logIn().want(403, "will be erased").wantPayLink(anna).wantLoggedOut()
 
 	// A payment would not undo the operator's close.
-	must(s.rules.Closures.CloseAccount(s.Context(), anna, true))
+	testkit.Must(s.rules.Closures.CloseAccount(s.Context(), anna, true))
 	if b := logIn().want(403, "will be erased"); strings.Contains(b.body, "stripe.example") {
 		t.Fatal(b.body)
 	}
@@ -156,8 +157,8 @@ func TestFailedCardLeadsToItsSubscription(t *testing.T) {
 func TestFullAccountIsOfferedMoreSpace(t *testing.T) {
 	s := newSite(t)
 	s.openShop()
-	s.check(s.rules.Notifier.NotifyUser(s.Context(), s.open(anna).ID(), "Hello", "This fills the account."))
-	must(s.rules.Plans.SetPlan(s.Context(), "tiny", func(p *lookup.Plan) {
+	testkit.NoError(t, s.rules.Notifier.NotifyUser(s.Context(), s.open(anna).ID(), "Hello", "This fills the account."))
+	testkit.Must(s.rules.Plans.SetPlan(s.Context(), "tiny", func(p *lookup.Plan) {
 		p.Quota = 10
 		p.Sale = lookup.Sale{PrepaidURL: "https://stripe.example/tiny", PrepaidID: "plink_1", PrepaidMonths: 12}
 	}))

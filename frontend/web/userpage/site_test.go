@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/frontend/provider/export"
 	"altmail.se/altmail/frontend/provider/provision"
@@ -59,13 +60,6 @@ type noPeers struct{ cluster.Peers }
 
 func (noPeers) Handle(cluster.Method, cluster.Handler) {}
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 func newSite(t *testing.T) *site { return newSiteAtLevel(t, 2) }
 
 func newSiteAtLevel(t *testing.T, level uint32) *site {
@@ -83,7 +77,7 @@ func newSiteAtLevel(t *testing.T, level uint32) *site {
 		return provision.Policy{Aliases: 5, ImportsPerDay: 2, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider, Page: "https://example.org" + Path}
 	}
 	s.rules = provision.New(cfg)
-	s.access = access.New(s.rules, must(auth.New(s.Lookup, 2, nil, log)), s.Now)
+	s.access = access.New(s.rules, testkit.Must(auth.New(s.Lookup, 2, nil, log)), s.Now)
 	s.exporter = export.New(s.rules, s.access, nil)
 	s.Commit.OnGrant = s.access.AnnounceGrants
 	s.Commit.OnMail = s.access.ReleaseNotice
@@ -92,27 +86,20 @@ func newSiteAtLevel(t *testing.T, level uint32) *site {
 }
 
 func (s *site) restartHandler() {
-	s.handler = must(New(Config{
+	s.handler = testkit.Must(New(Config{
 		Provision: s.rules, Access: s.access, Exporter: s.exporter, Throttle: noThrottle{}, Log: s.rules.Log,
 		DescribeClientSettings: func() ClientSettings { return ClientSettings{Host: "mail.example.org", HasProfile: true} },
 	}))
 }
 
-func (s *site) check(err error) {
-	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
-}
-
 func (s *site) open(address string) *lookup.Account {
-	return must(s.rules.Directory.Open(s.Context(), address))
+	return testkit.Must(s.rules.Directory.Open(s.Context(), address))
 }
 
 func (s *site) deliver(address, mailbox, text string) {
 	s.Helper()
 	m := &commit.Message{Raw: []byte("Subject: x\r\n\r\n" + text + "\r\n"), HeaderLen: 14}
-	s.check(s.Commit.Deliver(s.Context(), commit.NewOp(), m, []commit.Recipient{{Account: s.open(address).ID(), Mailbox: mailbox}})[0])
+	testkit.NoError(s, s.Commit.Deliver(s.Context(), commit.NewOp(), m, []commit.Recipient{{Account: s.open(address).ID(), Mailbox: mailbox}})[0])
 }
 
 // tryClient logs in as a mail client of a protocol.
@@ -121,7 +108,7 @@ func (s *site) tryClient(protocol, address, password string) (sasl.Identity, err
 }
 
 func (s *site) makeLink(address string) string {
-	return strings.TrimPrefix(must(s.access.CreateLink(s.Context(), address, "")).URL, "https://example.org"+Path)
+	return strings.TrimPrefix(testkit.Must(s.access.CreateLink(s.Context(), address, "")).URL, "https://example.org"+Path)
 }
 
 // browser keeps a cookie and follows redirects.
@@ -175,7 +162,7 @@ func (b *browser) send(method, target string, form url.Values) *browser {
 		if method == http.MethodPost && w.Code == http.StatusOK && b.Lookup.RequireLevel2("") == nil {
 			b.Errorf("%s does not redirect, so a reload would repeat it", target)
 		}
-		if n := len(b.body) + len(must(files.ReadFile("style.css"))); n > 30_000 {
+		if n := len(b.body) + len(testkit.Must(files.ReadFile("style.css"))); n > 30_000 {
 			b.Errorf("%s has %d bytes with its style sheet", target, n)
 		}
 		if strings.Contains(b.body, "<script") || !strings.HasPrefix(w.Header().Get("Content-Security-Policy"), "default-src 'none'") {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/pquerna/otp/totp"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestLargeFormNeedsSession(t *testing.T) {
@@ -31,12 +33,12 @@ func TestWrongCodesSpareTheUser(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
 	key := b.get("totp").readElement("key")
-	now := func() string { return must(totp.GenerateCode(key, s.Now())) }
+	now := func() string { return testkit.Must(totp.GenerateCode(key, s.Now())) }
 	b.post("totp/on", "secret", key, "code", now(), "password", password).want(200, "is on")
 	countMail := func() int {
-		v := must(s.Lookup.Open(t.Context(), must(s.Lookup.Login(t.Context(), anna)).Account)).Read()
+		v := testkit.Must(s.Lookup.Open(t.Context(), testkit.Must(s.Lookup.Login(t.Context(), anna)).Account)).Read()
 		defer v.Close()
-		return int(must(v.MailboxByName("INBOX")).Exists)
+		return int(testkit.Must(v.MailboxByName("INBOX")).Exists)
 	}
 	before := countMail()
 	thief := &browser{site: s, remote: "198.51.100.7:1"}

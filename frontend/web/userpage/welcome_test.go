@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/commit"
@@ -15,10 +16,10 @@ import (
 func (s *site) wantMailAfterLogin(address, protocol string, want uint32) {
 	s.Helper()
 	a := s.open(address)
-	recorder := must(s.access.NewRecorder())
+	recorder := testkit.Must(s.access.NewRecorder())
 	recorder.RecordLogin(protocol, nil, sasl.Identity{Account: a.ID()})
-	must(recorder.Step(s.Context()))
-	if got := must(a.Mailbox(lookup.Inbox)).Exists; got != want {
+	testkit.Must(recorder.Step(s.Context()))
+	if got := testkit.Must(a.Mailbox(lookup.Inbox)).Exists; got != want {
 		s.Fatalf("%s has %d messages, want %d", address, got, want)
 	}
 }
@@ -54,9 +55,9 @@ func TestWelcomeComesOnce(t *testing.T) {
 func TestWelcomeTakesNoUIDOfImport(t *testing.T) {
 	s := newSite(t)
 	a := s.addCustomer()
-	s.check(s.Commit.BeginImport(t.Context(), a, "old server", false))
+	testkit.NoError(t, s.Commit.BeginImport(t.Context(), a, "old server", false))
 	s.wantMailAfterLogin(cleo, "imap", 0)
-	must(s.Commit.Adopt(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, commit.Adoption{UIDValidity: 77}))
+	testkit.Must(s.Commit.Adopt(t.Context(), a, testkit.Must(a.Mailbox(lookup.Inbox)).ID, commit.Adoption{UIDValidity: 77}))
 	s.deliver(cleo, "", "The move is over.")
 	s.wantMailAfterLogin(cleo, "imap", 2)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
 
@@ -25,9 +26,7 @@ import (
 func server(t *testing.T) string {
 	t.Helper()
 	backend := s3mem.New()
-	if err := backend.CreateBucket("mail"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, backend.CreateBucket("mail"))
 	s := httptest.NewServer(gofakes3.New(backend).Server())
 	t.Cleanup(s.Close)
 	return "s3+http://" + strings.TrimPrefix(s.URL, "http://") + "/mail/backups?region=us-east-1"
@@ -36,9 +35,7 @@ func server(t *testing.T) string {
 // TestThrottled: a service that is busy for a moment is asked again, for every call.
 func TestThrottled(t *testing.T) {
 	backend := s3mem.New()
-	if err := backend.CreateBucket("mail"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, backend.CreateBucket("mail"))
 	var calls atomic.Int64
 	real := gofakes3.New(backend).Server()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -72,9 +69,7 @@ func TestThrottled(t *testing.T) {
 func open(t *testing.T, address string) *Bucket {
 	t.Helper()
 	b, err := New(address, Keys{"access", "secret"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return b
 }
 
@@ -88,18 +83,14 @@ func TestStorage(t *testing.T) {
 	}
 	data := bytes.Repeat([]byte("0123456789"), 700_000)
 	for _, name := range []string{"repo", "packs/one", "packs/two", "packs/.upload", "index/three"} {
-		if err := b.Write(ctx, name, data[:4], data[4:]); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, b.Write(ctx, name, data[:4], data[4:]))
 	}
 	for _, c := range []struct {
 		folder string
 		want   []string
 	}{{"", []string{"repo"}}, {"packs", []string{"one", "two"}}, {"index", []string{"three"}}} {
 		fs, err := b.List(ctx, c.folder)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var names []string
 		for _, f := range fs {
 			names = append(names, f.Name)
@@ -123,9 +114,7 @@ func TestStorage(t *testing.T) {
 	if _, err := b.Read(ctx, "packs/one", int64(len(data))-3, 10); !errors.Is(err, repo.ErrDamaged) {
 		t.Errorf("over the end: %v", err)
 	}
-	if err := b.Remove(ctx, "packs/one"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, b.Remove(ctx, "packs/one"))
 	if err := b.Remove(ctx, "packs/one"); err != nil {
 		t.Errorf("twice: %v", err)
 	}
@@ -137,9 +126,7 @@ func TestStorage(t *testing.T) {
 // TestOutageIsNoDamage: a restore that may lose messages must not give up a pack that exists.
 func TestOutageIsNoDamage(t *testing.T) {
 	backend := s3mem.New()
-	if err := backend.CreateBucket("mail"); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, backend.CreateBucket("mail"))
 	real := gofakes3.New(backend).Server()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/packs/") {
@@ -151,12 +138,8 @@ func TestOutageIsNoDamage(t *testing.T) {
 	defer s.Close()
 	b := open(t, "s3+http://"+strings.TrimPrefix(s.URL, "http://")+"/mail?region=us-east-1")
 	w, err := repo.NewWriter(t.Context(), b, "cluster")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(w.Close(), b.Write(t.Context(), "packs/"+strings.Repeat("ab", 32), make([]byte, 1000))); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, errors.Join(w.Close(), b.Write(t.Context(), "packs/"+strings.Repeat("ab", 32), make([]byte, 1000))))
 	if _, err := repo.Open(t.Context(), b); !errors.Is(err, repo.ErrNoAnswer) {
 		t.Errorf("got %v", err)
 	}
@@ -166,32 +149,20 @@ func TestLock(t *testing.T) {
 	ctx, address := t.Context(), server(t)
 	a, b := open(t, address), open(t, address)
 	release, err := a.Lock(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := b.Lock(ctx); !errors.Is(err, repo.ErrLocked) {
 		t.Fatalf("a second writer: %v", err)
 	}
-	if err := release(); err != nil {
-		t.Fatal(err)
-	}
-	if release, err = b.Lock(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if err := release(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, release())
+	release, err = b.Lock(ctx)
+	testkit.NoError(t, err)
+	testkit.NoError(t, release())
 	// One that died: nobody keeps its lock alive.
-	if err := b.Write(ctx, lockFolder+"/dead", []byte("x")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, b.Write(ctx, lockFolder+"/dead", []byte("x")))
 	a.stale = -time.Hour
-	if release, err = a.Lock(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if err := release(); err != nil {
-		t.Fatal(err)
-	}
+	release, err = a.Lock(ctx)
+	testkit.NoError(t, err)
+	testkit.NoError(t, release())
 	if fs, err := a.List(ctx, lockFolder); err != nil || len(fs) != 0 {
 		t.Errorf("left: %v, %v", fs, err)
 	}
@@ -203,20 +174,12 @@ func TestLostLock(t *testing.T) {
 	ctx, address := t.Context(), server(t)
 	a, b := open(t, address), open(t, address)
 	release, err := a.Lock(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := a.Write(ctx, "packs/one", []byte("1")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, a.Write(ctx, "packs/one", []byte("1")))
 	b.stale = -time.Hour // as if a's lock were old
 	other, err := b.Lock(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := other(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, other())
 	if err := a.Write(ctx, "packs/two", []byte("2")); !errors.Is(err, repo.ErrLocked) {
 		t.Errorf("write: %v", err)
 	}
@@ -232,25 +195,17 @@ func TestLostLock(t *testing.T) {
 func TestRepo(t *testing.T) {
 	ctx, address := t.Context(), server(t)
 	w, err := repo.NewWriter(ctx, open(t, address), "00112233.1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var ids []repo.ID
 	for i := range 300 {
 		b := bytes.Repeat([]byte{byte(i), byte(i >> 8)}, 40_000)
 		id := repo.ID(sha256.Sum256(b))
 		ids = append(ids, id)
-		if err := w.Put(ctx, repo.KindBody, id, b); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Put(ctx, repo.KindBody, id, b))
 	}
-	if err := errors.Join(w.Flush(ctx), w.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(w.Flush(ctx), w.Close()))
 	r, err := repo.Open(ctx, open(t, address))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for i, id := range ids {
 		if b, err := r.Get(ctx, repo.KindBody, id); err != nil || len(b) != 80_000 || b[0] != byte(i) {
 			t.Fatalf("body %d: %v", i, err)

@@ -16,21 +16,15 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
-
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // startFilteredServer returns the address of a bucket. It gets the requests for which filter
 // returns the status 0.
 func startFilteredServer(t *testing.T, clock gofakes3.TimeSource, filter func(*http.Request) (status int, body string)) string {
 	backend := s3mem.New(s3mem.WithTimeSource(clock))
-	noError(t, backend.CreateBucket("mail"))
+	testkit.NoError(t, backend.CreateBucket("mail"))
 	real := gofakes3.New(backend, gofakes3.WithTimeSource(clock), gofakes3.WithTimeSkewLimit(0)).Server()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		status, body := filter(r)
@@ -59,7 +53,7 @@ func TestRefusedWrites(t *testing.T) {
 		}
 		return 0, ""
 	}))
-	noError(t, b.Write(t.Context(), "small", []byte("x")))
+	testkit.NoError(t, b.Write(t.Context(), "small", []byte("x")))
 	if err := b.Write(t.Context(), "large", []byte("x")); !errors.Is(err, repo.ErrFull) {
 		t.Errorf("over the quota: %v", err)
 	}
@@ -78,25 +72,25 @@ func TestLockWithoutDelete(t *testing.T) {
 	lockAndRelease := func() {
 		t.Helper()
 		release, err := b.Lock(ctx)
-		noError(t, err)
-		noError(t, release())
+		testkit.NoError(t, err)
+		testkit.NoError(t, release())
 	}
 	lockAndRelease()
 	release, err := a.Lock(ctx)
-	noError(t, err)
+	testkit.NoError(t, err)
 	if _, err := b.Lock(ctx); !errors.Is(err, repo.ErrLocked) {
 		t.Fatalf("a second writer: %v", err)
 	}
-	noError(t, release())
+	testkit.NoError(t, release())
 
 	release, err = a.Lock(ctx)
-	noError(t, err)
+	testkit.NoError(t, err)
 	b.stale = -time.Hour
 	lockAndRelease()
 	if err := a.Write(ctx, "packs/one", []byte("1")); !errors.Is(err, repo.ErrLocked) {
 		t.Errorf("a write after the lock was taken over: %v", err)
 	}
-	noError(t, release())
+	testkit.NoError(t, release())
 
 	mayDelete.Store(true)
 	lockAndRelease()
@@ -138,16 +132,16 @@ func TestRenewRetention(t *testing.T) {
 	ctx := t.Context()
 	renew := func() (Retention, error) {
 		w, err := repo.NewWriter(ctx, b, "cluster")
-		noError(t, err)
+		testkit.NoError(t, err)
 		defer w.Close()
-		noError(t, b.Write(ctx, "packs/old", []byte("x")))
+		testkit.NoError(t, b.Write(ctx, "packs/old", []byte("x")))
 		return b.RenewRetention(ctx)
 	}
 	for range 40 {
 		renewed, err := renew()
-		noError(t, err)
+		testkit.NoError(t, err)
 		read, err := b.ReadRetention(ctx)
-		noError(t, err)
+		testkit.NoError(t, err)
 		if left := read.Until.Sub(clock.Now()); left < 28*day || left > 35*day || !read.Until.Equal(renewed.Until) {
 			t.Fatalf("at %s: renewed %+v, read %+v", clock.Now(), renewed, read)
 		}
@@ -181,7 +175,7 @@ func TestSilentServer(t *testing.T) {
 	}
 
 	transport, err := newTransport(false, 200*time.Millisecond)
-	noError(t, err)
+	testkit.NoError(t, err)
 	response, err := (&http.Client{Transport: transport}).Get(s.URL + "/half")
 	if err == nil { // on a busy machine, the header can be late too
 		defer response.Body.Close()

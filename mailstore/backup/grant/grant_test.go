@@ -5,14 +5,14 @@ import (
 	"testing"
 
 	"filippo.io/age"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 func TestRecipientsMustWorkTogether(t *testing.T) {
 	x, xerr := age.GenerateX25519Identity()
 	h, herr := age.GenerateHybridIdentity()
-	if err := errors.Join(xerr, herr); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(xerr, herr))
 	classic, hybrid := x.Recipient().String(), h.Recipient().String()
 	for _, r := range []string{classic, hybrid} {
 		if _, err := Recipients([]string{r, r}); err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -24,7 +24,7 @@ func interruptEachPin(t *testing.T, prepare func(*kit) (change func(), check fun
 	counted := newKit(t)
 	counted.beforeView = func() { pins++ }
 	_, err := counted.pull(repo.NewDir(vfs.NewMem(), "r"))
-	counted.must(err)
+	testkit.NoError(t, err)
 	for pin := range pins {
 		t.Run(fmt.Sprint("pin ", pin), func(t *testing.T) {
 			k := newKit(t)
@@ -38,7 +38,7 @@ func interruptEachPin(t *testing.T, prepare func(*kit) (change func(), check fun
 			}
 			st := repo.NewDir(vfs.NewMem(), "r")
 			_, err := k.pull(st)
-			k.must(err)
+			testkit.NoError(t, err)
 			check(k.source(st, "latest"))
 		})
 	}
@@ -46,7 +46,7 @@ func interruptEachPin(t *testing.T, prepare func(*kit) (change func(), check fun
 
 // TestLockedWhilePinned: a snapshot has the keys of its mail, whenever the account gets new ones.
 func TestLockedWhilePinned(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	interruptEachPin(t, func(k *kit) (func(), func(*restore.Source)) {
 		anna := k.Account("anna@example.se", "password one")
 		k.deliver(300, anna)
@@ -87,7 +87,7 @@ func (k *kit) checkHandedOff(src *restore.Source, keeper, waiter *lookup.Account
 		found++
 		return nil
 	})
-	k.must(errors.Join(err, r.Close()))
+	testkit.NoError(k.t, errors.Join(err, r.Close()))
 	if found == 0 {
 		k.t.Error("the restore has neither the acknowledged message nor its handoff")
 	}
@@ -111,7 +111,7 @@ func TestHandoffBeforeBodies(t *testing.T) {
 		k.Commit.NewDriver().Step(t.Context())
 		k.expunge(keeper, mailstore.Range{First: 1, Last: 1})
 	})
-	k.must(err)
+	testkit.NoError(t, err)
 	k.checkHandedOff(k.source(st, "latest"), keeper, waiter)
 }
 
@@ -121,7 +121,7 @@ func TestAtDuringHandoff(t *testing.T) {
 	k.keepLogs(true)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	keeper, waiter := k.openHandoff()
 	k.Advance(time.Minute)
 	at := k.Now()
@@ -129,8 +129,8 @@ func TestAtDuringHandoff(t *testing.T) {
 	k.Commit.NewDriver().Step(t.Context())
 	k.expunge(keeper, mailstore.Range{First: 1, Last: 1})
 	_, err = k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	src, err := k.at(st, at)
-	k.must(err)
+	testkit.NoError(t, err)
 	k.checkHandedOff(src, keeper, waiter)
 }

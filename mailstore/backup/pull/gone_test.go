@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/commit"
@@ -23,7 +24,7 @@ func TestGone(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	res, err := k.pullMeanwhile(st, func() { k.expunge(anna, mailstore.Range{First: 2, Last: 3}) })
-	k.must(err)
+	testkit.NoError(t, err)
 	if res.Gone != 2 || res.Bodies != 3 {
 		t.Fatalf("%+v", res)
 	}
@@ -39,7 +40,7 @@ func TestBehind(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	res, err := k.pullMeanwhile(st, func() { k.behind.Store(true) })
-	k.must(err)
+	testkit.NoError(t, err)
 	if res.Gone != 0 || res.Bodies != 5 {
 		t.Fatalf("%+v", res)
 	}
@@ -63,7 +64,7 @@ func TestGoneInOneGroup(t *testing.T) {
 	k.deliver(1000, to...)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	res, err := k.pullMeanwhile(st, func() { k.expunge(anna, mailstore.Range{First: 1, Last: 1}) })
-	k.must(err)
+	testkit.NoError(t, err)
 	if res.Gone != 0 || res.Bodies != 1 {
 		t.Fatalf("%+v", res)
 	}
@@ -74,14 +75,14 @@ func TestGoneInOneGroup(t *testing.T) {
 func (k *kit) expunge(a *lookup.Account, ranges ...mailstore.Range) {
 	k.t.Helper()
 	box, err := a.Mailbox(lookup.Inbox)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	_, err = k.Commit.Store(context.Background(), a, box.ID, ranges, commit.FlagChange{Mode: commit.Add, Flags: mailstore.FlagDeleted})
-	k.must(err)
+	testkit.NoError(k.t, err)
 	_, _, err = k.Commit.Expunge(context.Background(), a, box.ID, ranges)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	for _, g := range k.Mail() {
 		m, _ := k.MailState(g)
 		_, _, err := m.Sync()
-		k.must(err)
+		testkit.NoError(k.t, err)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/pull"
@@ -83,19 +84,19 @@ func newKit(t testing.TB) *kit {
 	k := &kit{Stack: stack, t: t, rng: rand.New(rand.NewPCG(1, uint64(len(t.Name())))), addr: "node"}
 	var err error
 	k.id, err = age.GenerateX25519Identity()
-	k.must(err)
+	testkit.NoError(t, err)
 	node := cluster.NodeID{0xaa, 1}
 	ca, err := pki.NewCA(clusterID, time.Now())
-	k.must(err)
+	testkit.NoError(t, err)
 	key, err := pki.NewKey()
-	k.must(err)
+	testkit.NoError(t, err)
 	csr, err := pki.NewCSR(key)
-	k.must(err)
+	testkit.NoError(t, err)
 	cert, err := ca.Sign(csr, node.String(), time.Hour, time.Now())
-	k.must(err)
+	testkit.NoError(t, err)
 	der, err := pki.MarshalKey(key)
-	k.must(err)
-	k.must(k.Ring.SetIdentity(der, cert))
+	testkit.NoError(t, err)
+	testkit.NoError(t, k.Ring.SetIdentity(der, cert))
 	k.ca = pki.Fingerprint(ca.Cert().Raw)
 	k.server = source.New(source.Config{
 		Cluster: clusterID, Node: node, CACert: ca.Cert().Raw, Ring: k.Ring, Groups: k.Mail,
@@ -140,21 +141,14 @@ func newKit(t testing.TB) *kit {
 		}
 	})
 	_, k.spki, err = pki.NewGuestKey()
-	k.must(err)
+	testkit.NoError(t, err)
 	k.grants(grant.Grant{Name: "outside", Key: k.spki, Recipients: []string{k.id.Recipient().String()}})
 	return k
 }
 
-func (k *kit) must(err error) {
-	k.t.Helper()
-	if err != nil {
-		k.t.Fatal(err)
-	}
-}
-
 func (k *kit) grants(list ...grant.Grant) {
 	k.t.Helper()
-	k.must(commit.SetRecord(context.Background(), k.Commit, grant.Record, list))
+	testkit.NoError(k.t, commit.SetRecord(context.Background(), k.Commit, grant.Record, list))
 }
 
 // bodies hides some.
@@ -249,16 +243,16 @@ func (k *kit) deliverRaw(raw string, to ...*lookup.Account) {
 		rs = append(rs, commit.Recipient{Account: a.ID(), Placement: commit.Placement{InternalDate: time.UnixMilli(1700000000000)}})
 	}
 	for _, err := range k.Commit.Deliver(context.Background(), commit.NewOp(), m, rs) {
-		k.must(err)
+		testkit.NoError(k.t, err)
 	}
 }
 
 func (k *kit) check(st repo.Storage) *repo.Verified {
 	k.t.Helper()
 	r, err := repo.Open(context.Background(), st, repo.ByGroup)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	v, err := r.Verify(context.Background(), true, func(int64, int64) {})
-	k.must(err)
+	testkit.NoError(k.t, err)
 	if len(v.Problems) > 0 || len(v.Incomplete) > 0 {
 		k.t.Fatalf("the repository: %+v", v)
 	}
@@ -275,6 +269,6 @@ func pulledOnce(t *testing.T) (*kit, *lookup.Account, repo.Storage) {
 	k.deliver(300, anna)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	return k, anna, st
 }

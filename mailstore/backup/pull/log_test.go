@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/pull"
 	"altmail.se/altmail/mailstore/backup/repo"
@@ -27,13 +28,13 @@ func (k *kit) at(st repo.Storage, t time.Time) (*restore.Source, error) {
 	k.t.Helper()
 	ctx := context.Background()
 	r, err := repo.Open(ctx, st, repo.ByGroup)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	s, next, err := r.At(ctx, t)
 	if err != nil {
 		return nil, err
 	}
 	src, err := restore.Open(ctx, r, s, []age.Identity{k.id}, k.ca)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	return src, src.Until(ctx, next, t)
 }
 
@@ -62,7 +63,7 @@ func TestAt(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 
 	type moment struct {
 		at   time.Time
@@ -83,14 +84,14 @@ func TestAt(t *testing.T) {
 	k.deliver(300, bo)
 	pause()
 	res, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	if res.Since.IsZero() || res.Snapshot.Since == nil {
 		t.Fatal("no logs came")
 	}
 	k.check(st)
 	for i, m := range moments {
 		src, err := k.at(st, m.at)
-		k.must(err)
+		testkit.NoError(t, err)
 		if !src.Time().Equal(m.at) {
 			t.Errorf("it stands for %s, not for %s", src.Time(), m.at)
 		}
@@ -124,7 +125,7 @@ func TestAtBegin(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	k.Advance(time.Minute)
 	at, want := k.Now().Add(time.Second), k.rows()
 	k.pin = func() {
@@ -132,12 +133,12 @@ func TestAtBegin(t *testing.T) {
 		k.expunge(anna, mailstore.Range{First: 1, Last: 4})
 	}
 	_, err = k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	k.Advance(time.Minute)
 	_, err = k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	src, err := k.at(st, at)
-	k.must(err)
+	testkit.NoError(t, err)
 	r := k.restore(src)
 	for g := range want {
 		if got := rows(t, r.mails[g]); !maps.Equal(got, want[g]) {
@@ -155,12 +156,12 @@ func TestLogEndsInSnapshot(t *testing.T) {
 	}
 	k.expunge(anna, mailstore.Range{First: 3, Last: 7})
 	res, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 
 	src := k.source(st, res.Snapshot.Since.String())
-	k.must(src.Until(context.Background(), res.Snapshot, time.Now().Add(time.Hour)))
+	testkit.NoError(t, src.Until(context.Background(), res.Snapshot, time.Now().Add(time.Hour)))
 	db, err := machine.Open(vfs.NewMem(), "replayed", machine.Options{})
-	k.must(err)
+	testkit.NoError(t, err)
 	for i, g := range src.Groups() {
 		var m cluster.Machine
 		if g.Group == 0 {
@@ -168,15 +169,15 @@ func TestLogEndsInSnapshot(t *testing.T) {
 		} else {
 			m, err = state.Open(db, cluster.GroupID(g.Group))
 		}
-		k.must(err)
-		k.must(src.Install(context.Background(), i, m, func(int, int) {}))
+		testkit.NoError(t, err)
+		testkit.NoError(t, src.Install(context.Background(), i, m, func(int, int) {}))
 		want := &res.Snapshot.Core.Groups[i]
 		if d, index := m.Digest(); cluster.Digest(want.Digest) != d || index != want.Index {
 			t.Errorf("group %d ends at %d with %x, the snapshot is of %d with %x", g.Group, index, d, want.Index, want.Digest)
 		}
-		k.must(m.Close())
+		testkit.NoError(t, m.Close())
 	}
-	k.must(db.Close())
+	testkit.NoError(t, db.Close())
 }
 
 // TestNoLog: where logs do not reach back, or a snapshot between is pruned, times in
@@ -194,7 +195,7 @@ func TestNoLog(t *testing.T) {
 		}
 		k.Advance(time.Minute)
 		res, err := k.pullWith(st, withLogs)
-		k.must(err)
+		testkit.NoError(t, err)
 		snaps = append(snaps, res.Snapshot)
 		if (res.Snapshot.Since != nil) != (i > 1) {
 			t.Errorf("pull %d: since %v", i, res.Snapshot.Since)
@@ -208,9 +209,9 @@ func TestNoLog(t *testing.T) {
 		}
 	}
 	w, err := repo.NewWriter(context.Background(), st, "")
-	k.must(err)
+	testkit.NoError(t, err)
 	_, err = w.Prune(context.Background(), snaps[2:3], 0, func(int, int) {})
-	k.must(errors.Join(err, w.Close()))
+	testkit.NoError(t, errors.Join(err, w.Close()))
 	k.check(st)
 	for i := range 3 {
 		if _, err := k.at(st, between(i)); !errors.Is(err, repo.ErrMissing) {

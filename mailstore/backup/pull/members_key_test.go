@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/cryptotest"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/backup/wire"
 )
 
@@ -15,20 +15,16 @@ var sampleMembers = wire.Members{Nodes: []string{"192.0.2.1:7190"}, MailHost: []
 
 func sealSampleMembers(t testing.TB, secret string) (membersKey, []byte) {
 	key, err := deriveMembersKey([]byte(secret))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	sealed, err := key.sealMembers(sampleMembers)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return key, sealed
 }
 
 func TestGoldenMembers(t *testing.T) {
 	cryptotest.SetGlobalRandom(t, 1)
 	key, sealed := sealSampleMembers(t, "one credential")
-	goldentest.Check(t, "testdata/members.hex", hex.Dump(sealed))
+	testkit.CheckGolden(t, "testdata/members.hex", hex.Dump(sealed))
 	if got, ok := key.openMembers(sealed); !ok || !reflect.DeepEqual(got, sampleMembers) {
 		t.Errorf("the members are %v", got)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/pull"
 	"altmail.se/altmail/mailstore/backup/repo"
@@ -41,7 +42,7 @@ func newOffloadedKit(t *testing.T, n int) (*kit, *lookup.Account, *offloadtest.S
 func (k *kit) expectPulled(st repo.Storage, bodies, unavailable int) {
 	k.t.Helper()
 	res, err := k.pullWith(st, withLogs)
-	if k.must(err); res.Gone != 0 || res.Bodies != bodies || res.Unavailable != unavailable {
+	if testkit.NoError(k.t, err); res.Gone != 0 || res.Bodies != bodies || res.Unavailable != unavailable {
 		k.t.Fatalf("%+v, want %d bodies and %d unavailable", res, bodies, unavailable)
 	}
 }
@@ -125,7 +126,7 @@ func TestBodiesMoveDuringPull(t *testing.T) {
 		k.OffloadAll()
 		k.expunge(anna, mailstore.Range{First: 1, Last: 1})
 	})
-	if k.must(err); res.Gone != 1 || res.Bodies != 3 || res.Unavailable != 0 {
+	if testkit.NoError(t, err); res.Gone != 1 || res.Bodies != 3 || res.Unavailable != 0 {
 		t.Fatalf("%+v", res)
 	}
 	k.check(st)
@@ -137,7 +138,7 @@ func TestLocalBodyIsRequired(t *testing.T) {
 	k, anna, store, st := newOffloadedKit(t, 3)
 	store.SetFault(offloadtest.Refuse)
 	m, _ := k.MailState(anna.Group())
-	k.must(m.LiveBodies(func(ref cluster.BodyRef) error { k.hide.Store(ref.ID, true); return nil }))
+	testkit.NoError(t, m.LiveBodies(func(ref cluster.BodyRef) error { k.hide.Store(ref.ID, true); return nil }))
 	if _, err := k.pull(st); !errors.Is(err, pull.ErrIncomplete) {
 		t.Fatal(err)
 	}
@@ -150,17 +151,17 @@ func TestReplayAcrossOffloadAndRecall(t *testing.T) {
 	k.OffloadAll()
 	offloaded := k.Now()
 	k.Advance(time.Minute)
-	k.must(k.Offload.Detach(t.Context(), true))
+	testkit.NoError(t, k.Offload.Detach(t.Context(), true))
 	k.PassHours(2)
 	recalled := k.Now()
 	k.Advance(time.Minute)
 	k.expectPulled(st, 1, 0)
 	for at, want := range map[time.Time]uint64{offloaded: 4, recalled: 0} {
 		src, err := k.at(st, at)
-		k.must(err)
+		testkit.NoError(t, err)
 		r := k.restore(src)
 		b, err := restore.ReadBucket(k.Ring, r.dir, r.listMail())
-		if k.must(err); b.Offloaded.Bodies != want || r.sum.Expunged+r.sum.Lost != 0 || k.readable(src) != 4 {
+		if testkit.NoError(t, err); b.Offloaded.Bodies != want || r.sum.Expunged+r.sum.Lost != 0 || k.readable(src) != 4 {
 			t.Errorf("%d offloaded bodies, want %d; %+v", b.Offloaded.Bodies, want, r.sum)
 		}
 	}
@@ -176,17 +177,17 @@ func TestReplaceBucket(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			k, _, _, st := newOffloadedKit(t, 3)
 			former, err := lookup.ReadRecord[offload.Settings](k.Lookup, offload.SettingsRecord)
-			k.must(err)
+			testkit.NoError(t, err)
 			k.expectPulled(st, 4, 0)
-			k.must(commit.ChangeRecord(t.Context(), k.Commit, offload.SettingsRecord, func(s *offload.Settings) error { edit(s); return nil }))
+			testkit.NoError(t, commit.ChangeRecord(t.Context(), k.Commit, offload.SettingsRecord, func(s *offload.Settings) error { edit(s); return nil }))
 			k.expectPulled(st, 0, 0)
 			change := func(do func(*restored) error) restore.Bucket {
 				r := k.restore(k.source(st, "latest"))
-				k.must(do(r))
+				testkit.NoError(t, do(r))
 				b, err := restore.ReadBucket(k.Ring, r.dir, r.listMail())
-				k.must(err)
+				testkit.NoError(t, err)
 				own, err := restore.ReadBucket(k.Ring, r.dir, nil)
-				if k.must(err); own.Generation <= former.Generation {
+				if testkit.NoError(t, err); own.Generation <= former.Generation {
 					t.Errorf("generation %d after %d", own.Generation, former.Generation)
 				}
 				return b

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/klauspost/compress/zstd"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/pull"
 	"altmail.se/altmail/mailstore/backup/repo"
@@ -34,17 +35,17 @@ func (k *kit) listMessageKeys() (keys []messageKey) {
 	for _, g := range k.Mail() {
 		m, _ := k.MailState(g)
 		r := m.Read()
-		k.must(r.Accounts(func(a *state.AccountRow) error {
+		testkit.NoError(k.t, r.Accounts(func(a *state.AccountRow) error {
 			return r.ContentsAfter(a.ID, mailstore.ContentID{}, func(c *state.ContentRow) error {
 				keys = append(keys, messageKey{repo.ID(c.Body.ID), bytes.Clone(c.WrappedKey)})
 				return nil
 			})
 		}))
-		k.must(r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
+		testkit.NoError(k.t, r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
 			keys = append(keys, messageKey{repo.ID(e.Body.ID), bytes.Clone(e.Key)})
 			return true, nil
 		}))
-		k.must(r.Close())
+		testkit.NoError(k.t, r.Close())
 	}
 	return keys
 }
@@ -54,24 +55,24 @@ func (k *kit) listMessageKeys() (keys []messageKey) {
 func (k *kit) decryptEverything(st repo.Storage) (plain []byte) {
 	ctx := k.t.Context()
 	names, err := repo.ListFiles(ctx, st)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	unpacker, err := zstd.NewReader(nil)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	defer unpacker.Close()
 	for _, name := range names {
 		file, err := st.Read(ctx, name, 0, -1)
-		k.must(err)
+		testkit.NoError(k.t, err)
 		plain = append(plain, file...)
 		if !strings.HasPrefix(name, "packs/") {
 			continue
 		}
 		for _, sealed := range cutSealedObjects(file) {
 			r, err := age.Decrypt(bytes.NewReader(sealed), k.id)
-			k.must(err)
+			testkit.NoError(k.t, err)
 			packed, err := io.ReadAll(r)
-			k.must(err)
+			testkit.NoError(k.t, err)
 			plain, err = unpacker.DecodeAll(packed, plain)
-			k.must(err)
+			testkit.NoError(k.t, err)
 		}
 	}
 	return plain
@@ -95,12 +96,12 @@ func cutSealedObjects(pack []byte) (objects [][]byte) {
 // pruneTwice removes snapshots and tolerates all dead bodies that it can.
 func (k *kit) pruneTwice(st repo.Storage, leave ...*repo.Snapshot) *repo.Repo {
 	w, err := repo.NewWriter(k.t.Context(), st, "")
-	k.must(err)
+	testkit.NoError(k.t, err)
 	for _, leave := range [][]*repo.Snapshot{leave, nil} {
 		_, err = w.Prune(k.t.Context(), leave, 1, func(int, int) {})
-		k.must(err)
+		testkit.NoError(k.t, err)
 	}
-	k.must(w.Close())
+	testkit.NoError(k.t, w.Close())
 	k.check(st)
 	return w.Repo
 }
@@ -108,7 +109,7 @@ func (k *kit) pruneTwice(st repo.Storage, leave ...*repo.Snapshot) *repo.Repo {
 func (k *kit) pullLogs(st repo.Storage) *repo.Snapshot {
 	k.Advance(time.Minute)
 	res, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	return res.Snapshot
 }
 
@@ -130,17 +131,17 @@ func TestDeadBodyHasNoKey(t *testing.T) {
 	out := &commit.Outgoing{Account: anna.ID()}
 	out.From, out.To = anna.Address(), []mailstore.Addressee{{Address: "far@example.net"}}
 	_, _, err := k.Commit.Send(ctx, commit.NewOp(), &commit.Message{Raw: []byte("To: far\r\n\r\nqueued\r\n"), HeaderLen: 11}, out, nil)
-	k.must(err)
+	testkit.NoError(t, err)
 	keys := k.listMessageKeys()
 	_, _, err = k.Commit.LockAccount(ctx, bo.ID(), []byte("password two"))
-	k.must(err)
+	testkit.NoError(t, err)
 	keys = append(keys, k.listMessageKeys()...)
 	holder := k.pullLogs(st)
 
 	k.expunge(anna, mailstore.Range{First: 1, Last: 2})
 	_, _, err = k.Commit.ChangeQueue(ctx, commit.QueueDrop, lookup.QueueFilter{})
-	k.must(err)
-	k.must(k.Commit.CloseAccount(ctx, bo.ID()))
+	testkit.NoError(t, err)
+	testkit.NoError(t, k.Commit.CloseAccount(ctx, bo.ID()))
 	for driver := k.Commit.NewDriver(); driver.Step(ctx); {
 	}
 	k.pullLogs(st)
@@ -162,7 +163,7 @@ func TestDeadBodyHasNoKey(t *testing.T) {
 	r := k.pruneTwice(st, holder)
 	for _, key := range keys {
 		_, err := r.Get(ctx, repo.KindBody, key.body)
-		k.must(err)
+		testkit.NoError(t, err)
 	}
 	if n := countOpenable(); n != 1 {
 		t.Errorf("the repository has the keys of %d bodies, want only that of Anna's last message", n)
@@ -200,7 +201,7 @@ func TestBodyOfInterruptedPullGoes(t *testing.T) {
 func TestUnprotectedPullDoesNotCount(t *testing.T) {
 	k, _, st := pulledOnce(t)
 	res, err := k.pullWith(st, func(o *pull.Options) { o.Protect = func() error { return repo.ErrDenied } })
-	k.must(err)
+	testkit.NoError(t, err)
 	if !errors.Is(res.Unprotected, repo.ErrDenied) || k.check(st).Snapshots != 2 || k.server.Stats().Finished != 1 {
 		t.Errorf("%+v, %+v", res, k.server.Stats())
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -44,12 +44,12 @@ func TestPull(t *testing.T) {
 	k.deliver(900_000, anna, bo)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	first, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	if first.Bodies != 401 || first.Gone != 0 {
 		t.Fatalf("first: %+v", first)
 	}
 	again, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	if again.Bodies != 0 || again.Moved > 100_000 {
 		t.Fatalf("nothing new: %+v", again)
 	}
@@ -57,7 +57,7 @@ func TestPull(t *testing.T) {
 		k.deliver(10_000, bo)
 	}
 	next, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	if next.Bodies != 10 {
 		t.Fatalf("next: %+v", next)
 	}
@@ -79,7 +79,7 @@ func TestPull(t *testing.T) {
 // TestCut breaks the line at random points fifty times: the repository is
 // always valid, and the next pull goes on.
 func TestCut(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	k := newKit(t)
 	anna := k.Account("anna@example.se", "password one")
 	for range 120 {
@@ -105,7 +105,7 @@ func TestCut(t *testing.T) {
 	}
 	k.cut.Store(0)
 	res, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	v := k.check(st)
 	t.Logf("%d snapshots; the last brought %d bodies", v.Snapshots, res.Bodies)
 	// Data received before a break was kept, so few bodies were sent twice.
@@ -123,7 +123,7 @@ func TestNotHere(t *testing.T) {
 	}
 	m, _ := k.MailState(anna.Group())
 	var some cluster.BodyID
-	k.must(m.LiveBodies(func(r cluster.BodyRef) error { some = r.ID; return nil }))
+	testkit.NoError(t, m.LiveBodies(func(r cluster.BodyRef) error { some = r.ID; return nil }))
 	k.hide.Store(some, true)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	if _, err := k.pull(st); !errors.Is(err, pull.ErrIncomplete) {
@@ -134,7 +134,7 @@ func TestNotHere(t *testing.T) {
 	}
 	k.hide.Delete(some)
 	res, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	if res.Bodies != 1 {
 		t.Fatalf("%+v", res)
 	}
@@ -159,7 +159,7 @@ func TestGivesUp(t *testing.T) {
 	k := newKit(t)
 	k.deliver(1000, k.Account("anna@example.se", "password one"))
 	k.audit = func() { // it is written down in the directory
-		k.must(commit.ChangeRecord(context.Background(), k.Commit, "log", func(s *string) error { *s += "x"; return nil }))
+		testkit.NoError(t, commit.ChangeRecord(context.Background(), k.Commit, "log", func(s *string) error { *s += "x"; return nil }))
 	}
 	const enough = 100
 	var tries atomic.Int64
@@ -205,7 +205,7 @@ func TestRevoked(t *testing.T) {
 // TestNoMajority: an isolated node serves no backup, because it might lack
 // acknowledged changes.
 func TestNoMajority(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	k := newKit(t)
 	k.Unavailable(true)
 	defer k.Unavailable(false)
@@ -222,28 +222,28 @@ func TestRecipients(t *testing.T) {
 	k.deliver(1000, anna)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	other, err := age.GenerateX25519Identity()
-	k.must(err)
+	testkit.NoError(t, err)
 	k.grants(grant.Grant{Name: "outside", Key: k.spki, Recipients: []string{other.Recipient().String()}})
 	res, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	r, err := repo.Open(context.Background(), st)
-	k.must(err)
+	testkit.NoError(t, err)
 	if _, err := audit.ParseHead(res.Snapshot.Core.Audit); err != nil {
 		t.Errorf("the snapshot has no head of the audit log: %v", err)
 	}
 	head, err := r.Get(context.Background(), repo.KindSealed, res.Snapshot.Core.Head)
-	k.must(err)
+	testkit.NoError(t, err)
 	o, err := wire.NewOpener([]age.Identity{other}, head)
-	k.must(err)
+	testkit.NoError(t, err)
 	for i, p := range res.Snapshot.Parts {
 		for _, id := range repo.IDs(p.Chunks) {
 			b, err := r.Get(context.Background(), repo.KindSealed, id)
-			k.must(err)
+			testkit.NoError(t, err)
 			g := res.Snapshot.Core.Groups[i].Group
 			_, err = o.Chunk(g, id, b)
-			k.must(err)
+			testkit.NoError(t, err)
 			if _, err := o.Chunk(g+1, id, b); !errors.Is(err, wire.ErrSealed) {
 				t.Fatal("taken for another group's")
 			}
@@ -269,16 +269,16 @@ func TestNoise(t *testing.T) {
 	}
 	anna := k.Account("anna.canaryaddress@canarydomain.se", "canary password")
 	_, err := k.Commit.Create(context.Background(), anna, "CanaryMailbox", 0)
-	k.must(err)
+	testkit.NoError(t, err)
 	k.deliverRaw("Subject: CanarySubject\r\n\r\nCanaryBody "+string(canary)+"\r\n", anna)
 	box, err := anna.Mailbox(lookup.Inbox)
-	k.must(err)
+	testkit.NoError(t, err)
 	_, err = k.Commit.Store(context.Background(), anna, box.ID, []mailstore.Range{{First: 1, Last: 1}},
 		commit.FlagChange{Mode: commit.Add, Keywords: []string{"$CanaryKeyword"}})
-	k.must(err)
+	testkit.NoError(t, err)
 	dir := t.TempDir()
 	res, err := k.pull(repo.NewDir(vfs.Default, dir))
-	k.must(err)
+	testkit.NoError(t, err)
 	index, _ := k.Ring.IndexKey()
 	roots := k.Ring.Roots()
 	root := roots[k.Ring.CurrentRoot()]
@@ -287,7 +287,7 @@ func TestNoise(t *testing.T) {
 		secrets = append(secrets, []byte(s))
 	}
 	scan := func(dir string) (found []string) {
-		k.must(filepath.WalkDir(dir, func(p string, d os.DirEntry, err error) error {
+		testkit.NoError(t, filepath.WalkDir(dir, func(p string, d os.DirEntry, err error) error {
 			if err != nil || d.IsDir() {
 				return err
 			}
@@ -312,15 +312,15 @@ func TestNoise(t *testing.T) {
 	// With the identity, and the same eyes, it is all there.
 	open := t.TempDir()
 	r, err := repo.Open(context.Background(), repo.NewDir(vfs.Default, dir))
-	k.must(err)
+	testkit.NoError(t, err)
 	head, err := r.Get(context.Background(), repo.KindSealed, res.Snapshot.Core.Head)
-	k.must(err)
+	testkit.NoError(t, err)
 	o, err := wire.NewOpener([]age.Identity{k.id}, head)
-	k.must(err)
+	testkit.NoError(t, err)
 	if !bytes.Equal(o.Head.Index, index[:]) || !bytes.Equal(o.Head.Roots[o.Head.Current], root[:]) {
 		t.Fatal("the head has other keys")
 	}
-	k.must(os.WriteFile(filepath.Join(open, "x"), o.Head.Index, 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(open, "x"), o.Head.Index, 0o600))
 	if len(scan(open)) == 0 {
 		t.Fatal("the scan sees nothing at all")
 	}
@@ -348,22 +348,15 @@ func unpacked(b []byte) (out [][]byte) {
 // TestCredential: what a puller shows is the key that was granted.
 func TestCredential(t *testing.T) {
 	key, spki, err := pki.NewGuestKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := &grant.Credential{Version: 1, Name: "outside", CA: strings.Repeat("ab", 32), Nodes: []string{"a:1"}, Key: key}
 	b, err := c.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	d, err := grant.ParseCredential(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var cert *tls.Certificate
-	if cert, err = d.Certificate(time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	cert, err = d.Certificate(time.Now())
+	testkit.NoError(t, err)
 	leaf, err := parseLeaf(cert)
 	if err != nil || !bytes.Equal(leaf, spki) {
 		t.Fatalf("another key: %v", err)

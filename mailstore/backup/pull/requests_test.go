@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -32,21 +33,21 @@ func TestRestoresShareRequests(t *testing.T) {
 		k.deliver(300, anna)
 	}
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	st.reads.Store(0)
 	k.restore(k.source(st, "latest"))
 
 	r, err := restore.NewReader(ctx, k.source(st, "latest"), t.TempDir(), func(int, int) {})
-	k.must(err)
+	testkit.NoError(t, err)
 	defer r.Close()
 	a, err := r.Account(ctx, anna.Address())
-	k.must(err)
+	testkit.NoError(t, err)
 	read := 0
 	count := func(*restore.Message) error {
 		read++
 		return nil
 	}
-	k.must(r.Messages(ctx, a, "", mailstore.Range{First: 1, Last: messages}, count, func(mailstore.UID) {}))
+	testkit.NoError(t, r.Messages(ctx, a, "", mailstore.Range{First: 1, Last: messages}, count, func(mailstore.UID) {}))
 	if read != messages || st.reads.Load() > messages/4 {
 		t.Errorf("%d requests for %d messages", st.reads.Load(), read)
 	}

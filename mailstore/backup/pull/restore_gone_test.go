@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/lookup"
@@ -18,11 +19,11 @@ func TestRestoreReferencesNoGoneBody(t *testing.T) {
 	second := []mailstore.Range{{First: 2, Last: 2}}
 	moveToArchive := func(k *kit, a *lookup.Account) mailstore.Mailbox {
 		inbox, err := a.Mailbox(lookup.Inbox)
-		k.must(err)
+		testkit.NoError(t, err)
 		archive, err := a.Mailbox("Archive")
-		k.must(err)
+		testkit.NoError(t, err)
 		_, err = k.Commit.Copy(k.t.Context(), a, inbox.ID, second, archive.ID, true)
-		k.must(err)
+		testkit.NoError(t, err)
 		return archive
 	}
 	for name, c := range map[string]struct {
@@ -35,24 +36,24 @@ func TestRestoreReferencesNoGoneBody(t *testing.T) {
 			k.expunge(a, mailstore.Range{First: 1, Last: 2})
 		}, 0, 1},
 		"in a deleted mailbox": {func(k *kit, a *lookup.Account) {
-			k.must(k.Commit.Delete(k.t.Context(), a, moveToArchive(k, a).Name))
+			testkit.NoError(t, k.Commit.Delete(k.t.Context(), a, moveToArchive(k, a).Name))
 		}, 1, 0},
 		"purged": {func(k *kit, a *lookup.Account) {
-			k.must(k.Commit.Delete(k.t.Context(), a, moveToArchive(k, a).Name))
-			k.must(k.Commit.PurgeDeleted(k.t.Context(), a))
+			testkit.NoError(t, k.Commit.Delete(k.t.Context(), a, moveToArchive(k, a).Name))
+			testkit.NoError(t, k.Commit.PurgeDeleted(k.t.Context(), a))
 		}, 1, 0},
-		"suspended": {func(k *kit, a *lookup.Account) { k.must(k.Commit.SuspendAccount(k.t.Context(), a.ID())) }, 1, 0},
-		"erased":    {func(k *kit, a *lookup.Account) { k.must(k.Commit.CloseAccount(k.t.Context(), a.ID())) }, 0, 0},
+		"suspended": {func(k *kit, a *lookup.Account) { testkit.NoError(t, k.Commit.SuspendAccount(k.t.Context(), a.ID())) }, 1, 0},
+		"erased":    {func(k *kit, a *lookup.Account) { testkit.NoError(t, k.Commit.CloseAccount(k.t.Context(), a.ID())) }, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t)
 			k.keepLogs(true)
 			anna := k.Account("anna@example.se", "password one")
-			k.must(k.Commit.SetUndeleteTime(t.Context(), anna, new(100*24*time.Hour)))
+			testkit.NoError(t, k.Commit.SetUndeleteTime(t.Context(), anna, new(100*24*time.Hour)))
 			k.deliver(300, anna)
 			st := repo.NewDir(vfs.NewMem(), "r")
 			_, err := k.pullWith(st, withLogs)
-			k.must(err)
+			testkit.NoError(t, err)
 			k.Advance(time.Minute)
 			k.deliver(300, anna)
 			c.prepare(k, anna)
@@ -60,22 +61,22 @@ func TestRestoreReferencesNoGoneBody(t *testing.T) {
 			at := k.Now()
 			k.Advance(time.Minute)
 			if name != "erased" {
-				k.must(k.Commit.CloseAccount(t.Context(), anna.ID()))
+				testkit.NoError(t, k.Commit.CloseAccount(t.Context(), anna.ID()))
 			}
 			for driver := k.Commit.NewDriver(); driver.Step(t.Context()); {
 			}
 			_, err = k.pullWith(st, withLogs)
-			k.must(err)
+			testkit.NoError(t, err)
 
 			src, err := k.at(st, at)
-			k.must(err)
+			testkit.NoError(t, err)
 			r := k.restore(src)
 			m, gone := r.mails[anna.Group()], r.missing[anna.Group()].Gone
 			if len(gone) != 1 {
 				t.Fatalf("%d bodies are gone, want 1", len(gone))
 			}
 			for b, err := range m.AllBodiesAfter(cluster.BodyID{}) {
-				k.must(err)
+				testkit.NoError(t, err)
 				if gone[b.ID] {
 					t.Errorf("the state references a body that no backup has: %+v", b)
 				}
@@ -83,9 +84,9 @@ func TestRestoreReferencesNoGoneBody(t *testing.T) {
 			rd := m.Read()
 			defer rd.Close()
 			account, _, err := rd.Account(anna.ID())
-			k.must(err)
+			testkit.NoError(t, err)
 			hidden, err := rd.Undelete(anna.ID())
-			k.must(err)
+			testkit.NoError(t, err)
 			if int(account.UsedMessages) != c.visible || int(hidden.Messages) != c.deleted {
 				t.Errorf("%d visible and %d deleted messages, want %d and %d", account.UsedMessages, hidden.Messages, c.visible, c.deleted)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/repo"
@@ -41,11 +42,11 @@ type restored struct {
 func (k *kit) source(st repo.Storage, what string) *restore.Source {
 	k.t.Helper()
 	r, err := repo.Open(context.Background(), st, repo.ByGroup)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	s, err := r.Find(context.Background(), what)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	src, err := restore.Open(context.Background(), r, s, []age.Identity{k.id}, k.ca)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	return src
 }
 
@@ -56,42 +57,42 @@ func (k *kit) restore(src *restore.Source) *restored {
 	r := &restored{mails: map[cluster.GroupID]*state.Mail{}, missing: map[cluster.GroupID]restore.Missing{}}
 	var err error
 	r.db, err = machine.Open(vfs.NewMem(), "restored", machine.Options{Fatal: func(err error) { k.t.Error(err) }})
-	k.must(err)
+	testkit.NoError(k.t, err)
 	closed := map[mailstore.AccountID]bool{}
 	k.t.Cleanup(func() {
 		for _, m := range r.mails {
-			k.must(m.Close())
+			testkit.NoError(k.t, m.Close())
 		}
-		k.must(r.dir.Close())
-		k.must(r.db.Close())
+		testkit.NoError(k.t, r.dir.Close())
+		testkit.NoError(k.t, r.db.Close())
 	})
 	known := map[mailstore.AccountID]bool{}
 	for i, g := range src.Groups() {
 		quiet := func(int, int) {}
 		if g.Group == 0 {
 			r.dir, err = directory.Open(r.db)
-			k.must(err)
-			k.must(src.Install(ctx, i, r.dir, quiet))
+			testkit.NoError(k.t, err)
+			testkit.NoError(k.t, src.Install(ctx, i, r.dir, quiet))
 			rd := r.dir.Read()
-			k.must(rd.Accounts(func(a *directory.AccountRow) error { known[a.ID] = len(a.WrappedKeys) > 0; return nil }))
-			k.must(rd.Close())
+			testkit.NoError(k.t, rd.Accounts(func(a *directory.AccountRow) error { known[a.ID] = len(a.WrappedKeys) > 0; return nil }))
+			testkit.NoError(k.t, rd.Close())
 			continue
 		}
 		id := cluster.GroupID(g.Group)
 		m, err := state.Open(r.db, id)
-		k.must(err)
+		testkit.NoError(k.t, err)
 		r.mails[id] = m
-		k.must(src.Install(ctx, i, m, quiet))
+		testkit.NoError(k.t, src.Install(ctx, i, m, quiet))
 		r.missing[id], err = src.Bodies(ctx, i, m, func(cluster.BodyID, []byte) error { return nil }, func(int64) {})
-		k.must(err)
+		testkit.NoError(k.t, err)
 		a, err := restore.AdoptMail(m, r.missing[id], func(id mailstore.AccountID) bool { return known[id] }, closed, k.of, time.Now())
-		k.must(err)
+		testkit.NoError(k.t, err)
 		r.sum.Accounts += a.Accounts
 		r.sum.Messages += a.Messages
 		r.sum.Expunged += a.Expunged
 		r.sum.Lost += a.Lost
 	}
-	k.must(restore.AdoptDirectory(k.Ring, r.dir, restore.Founding{
+	testkit.NoError(k.t, restore.AdoptDirectory(k.Ring, r.dir, restore.Founding{
 		Node:     restore.Node{ID: cluster.NodeID{9}, Name: "new", Address: "x:1", PublicKey: []byte("key"), Level: 1},
 		SealedCA: []byte("ca"),
 	}, closed, time.Now()))
@@ -103,13 +104,13 @@ func (k *kit) restore(src *restore.Source) *restored {
 			k.t.Errorf("group %s is at level %d", g, m.Level())
 		}
 		ps, err := m.Check(ctx)
-		k.must(err)
+		testkit.NoError(k.t, err)
 		for _, p := range ps {
 			k.t.Errorf("group %s: %v", g, p)
 		}
 	}
 	ps, err := r.dir.Check(ctx)
-	k.must(err)
+	testkit.NoError(k.t, err)
 	for _, p := range ps {
 		k.t.Errorf("directory: %v", p)
 	}
@@ -122,7 +123,7 @@ func rows(t testing.TB, m *state.Mail) map[string]string {
 	out := map[string]string{}
 	r := m.Read()
 	defer r.Close()
-	if err := r.Accounts(func(a *state.AccountRow) error {
+	testkit.NoError(t, r.Accounts(func(a *state.AccountRow) error {
 		boxes, err := r.Mailboxes(a.ID)
 		if err != nil {
 			return err
@@ -136,9 +137,7 @@ func rows(t testing.TB, m *state.Mail) map[string]string {
 			}
 		}
 		return nil
-	}); err != nil {
-		t.Fatal(err)
-	}
+	}))
 	return out
 }
 
@@ -152,13 +151,13 @@ func TestRestore(t *testing.T) {
 	}
 	k.deliver(900_000, anna, bo)
 	box, err := anna.Mailbox(lookup.Inbox)
-	k.must(err)
+	testkit.NoError(t, err)
 	_, err = k.Commit.Store(context.Background(), anna, box.ID, []mailstore.Range{{First: 5, Last: 9}},
 		commit.FlagChange{Mode: commit.Add, Flags: mailstore.FlagSeen, Keywords: []string{"$Work"}})
-	k.must(err)
+	testkit.NoError(t, err)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err = k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	want := map[cluster.GroupID]map[string]string{}
 	for _, g := range k.Mail() {
 		m, _ := k.MailState(g)
@@ -176,15 +175,15 @@ func TestRestore(t *testing.T) {
 	}
 	rd := r.mails[anna.Group()].Read()
 	b, ok, err := rd.Mailbox(anna.ID(), box.ID)
-	k.must(errors.Join(err, rd.Close()))
+	testkit.NoError(t, errors.Join(err, rd.Close()))
 	if !ok || b.UIDNext < 1<<20 || b.HighestModSeq < 1<<32 {
 		t.Errorf("counters: %+v", b)
 	}
 	dr := r.dir.Read()
 	nodes, err := dr.Nodes()
-	k.must(err)
+	testkit.NoError(t, err)
 	grants, _, err := dr.ClusterRecord(grant.Record)
-	k.must(errors.Join(err, dr.Close()))
+	testkit.NoError(t, errors.Join(err, dr.Close()))
 	if len(nodes) != 1 || nodes[0].Name != "new" || len(grants.Value) != 0 {
 		t.Errorf("nodes %+v, %d bytes of grants", nodes, len(grants.Value))
 	}
@@ -194,14 +193,14 @@ func TestRestore(t *testing.T) {
 func TestRestoreUnknownRecords(t *testing.T) {
 	k := newKit(t)
 	anna := k.Account("anna@example.se", "password one")
-	k.must(commit.SetRecord(t.Context(), k.Commit, "unknown", "of the cluster"))
-	k.must(commit.ChangeAccountRecord(t.Context(), k.Commit, anna.ID(), "unknown", func(s *string) error {
+	testkit.NoError(t, commit.SetRecord(t.Context(), k.Commit, "unknown", "of the cluster"))
+	testkit.NoError(t, commit.ChangeAccountRecord(t.Context(), k.Commit, anna.ID(), "unknown", func(s *string) error {
 		*s = "of anna"
 		return nil
 	}))
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	restored := k.restore(k.source(st, "latest")).dir
 	got, err := lookup.ReadRecord[string](lookup.New(lookup.Config{Ring: k.Ring, Directory: restored}), "unknown")
 	if err != nil || got != "of the cluster" {
@@ -209,7 +208,7 @@ func TestRestoreUnknownRecords(t *testing.T) {
 	}
 	rd := restored.Read()
 	row, err := rd.Record(anna.ID(), "unknown")
-	k.must(errors.Join(err, rd.Close()))
+	testkit.NoError(t, errors.Join(err, rd.Close()))
 	got, err = rowseal.OpenAccountRecord[string](anna.Keys(), "unknown", row.Value)
 	if err != nil || got != "of anna" {
 		t.Errorf("the account's record: %q, %v", got, err)
@@ -224,15 +223,15 @@ func TestRestoreAgain(t *testing.T) {
 	k.deliver(1000, anna)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	box, err := anna.Mailbox(lookup.Inbox)
-	k.must(err)
+	testkit.NoError(t, err)
 	next := func(age time.Duration) (state.MailboxRow, uint32) {
 		k.of = time.Now().Add(-age)
 		rd := k.restore(k.source(st, "latest")).mails[anna.Group()].Read()
 		b, _, err := rd.Mailbox(anna.ID(), box.ID)
 		a, _, aerr := rd.Account(anna.ID())
-		k.must(errors.Join(err, aerr, rd.Close()))
+		testkit.NoError(t, errors.Join(err, aerr, rd.Close()))
 		return b, a.NextValidity
 	}
 	first, validity := next(time.Hour)
@@ -254,7 +253,7 @@ func TestRestoreGone(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pullMeanwhile(st, func() { k.expunge(anna, mailstore.Range{First: 2, Last: 3}) })
-	k.must(err)
+	testkit.NoError(t, err)
 	r := k.restore(k.source(st, "latest"))
 	if r.sum.Expunged != 2 || r.sum.Lost != 0 {
 		t.Errorf("%+v", r.sum)
@@ -276,13 +275,13 @@ func TestRestoreGoneSuspended(t *testing.T) {
 	for range 3 {
 		k.deliver(1000, anna)
 	}
-	k.must(k.Commit.SuspendAccount(context.Background(), anna.ID()))
+	testkit.NoError(t, k.Commit.SuspendAccount(context.Background(), anna.ID()))
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pullMeanwhile(st, func() {
-		k.must(k.Commit.ResumeAccount(context.Background(), anna.ID()))
+		testkit.NoError(t, k.Commit.ResumeAccount(context.Background(), anna.ID()))
 		k.expunge(anna, mailstore.Range{First: 2, Last: 2})
 	})
-	k.must(err)
+	testkit.NoError(t, err)
 	r := k.restore(k.source(st, "latest"))
 	m := r.mails[anna.Group()]
 	if r.sum.Expunged != 1 || len(rows(t, m)) != 2 {
@@ -290,7 +289,7 @@ func TestRestoreGoneSuspended(t *testing.T) {
 	}
 	rd := m.Read()
 	row, _, err := rd.Account(anna.ID())
-	k.must(errors.Join(err, rd.Close()))
+	testkit.NoError(t, errors.Join(err, rd.Close()))
 	if !row.Frozen {
 		t.Error("the account is not suspended any more")
 	}
@@ -312,7 +311,7 @@ func TestRestoreInterrupted(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	src := k.source(deaf{st}, "latest")
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -339,14 +338,14 @@ func TestRestoreDamaged(t *testing.T) {
 	dir := t.TempDir()
 	st := repo.NewDir(vfs.Default, dir)
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	// One bit of each of two bodies, then one of the metadata.
 	m, _ := k.MailState(anna.Group())
 	var ids []repo.ID
-	k.must(m.LiveBodies(func(r cluster.BodyRef) error { ids = append(ids, repo.ID(r.ID)); return nil }))
+	testkit.NoError(t, m.LiveBodies(func(r cluster.BodyRef) error { ids = append(ids, repo.ID(r.ID)); return nil }))
 	src := k.source(st, "latest")
 	for _, id := range ids[:2] {
-		k.must(src.Repo.SelectBodies(t.Context(), []repo.Body{{ID: id}}))
+		testkit.NoError(t, src.Repo.SelectBodies(t.Context(), []repo.Body{{ID: id}}))
 		flip(t, dir, src.Repo, repo.KindBody, id)
 	}
 	r := k.restore(k.source(st, "latest"))
@@ -354,49 +353,41 @@ func TestRestoreDamaged(t *testing.T) {
 		t.Errorf("%+v", r.sum)
 	}
 	rd, err := restore.NewReader(context.Background(), k.source(st, "latest"), t.TempDir(), func(int, int) {})
-	k.must(err)
+	testkit.NoError(t, err)
 	a, err := rd.Account(context.Background(), "anna@example.se")
-	k.must(err)
+	testkit.NoError(t, err)
 	n, lost := 0, 0
 	err = rd.Messages(context.Background(), a, "", mailstore.Range{First: 1, Last: 1<<32 - 1}, func(*restore.Message) error { n++; return nil }, func(mailstore.UID) { lost++ })
-	k.must(errors.Join(err, rd.Close()))
+	testkit.NoError(t, errors.Join(err, rd.Close()))
 	if n != 3 || lost != 2 {
 		t.Errorf("%d messages read, %d lost", n, lost)
 	}
 	flip(t, dir, src.Repo, repo.KindSealed, repo.IDs(src.Snap.Parts[0].Chunks)[0])
 	bad := k.source(st, "latest")
 	db, err := machine.Open(vfs.NewMem(), "x", machine.Options{})
-	k.must(err)
+	testkit.NoError(t, err)
 	d, err := directory.Open(db)
-	k.must(err)
+	testkit.NoError(t, err)
 	if err := bad.Install(context.Background(), 0, d, func(int, int) {}); !errors.Is(err, repo.ErrDamaged) {
 		t.Errorf("got %v", err)
 	}
-	k.must(errors.Join(d.Close(), db.Close()))
+	testkit.NoError(t, errors.Join(d.Close(), db.Close()))
 }
 
 // flip changes one bit of an object where it lies.
 func flip(t testing.TB, dir string, r *repo.Repo, kind repo.Kind, id repo.ID) {
 	t.Helper()
 	b, err := r.Get(context.Background(), kind, id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	es, err := os.ReadDir(filepath.Join(dir, "packs"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, e := range es {
 		path := filepath.Join(dir, "packs", e.Name())
 		pack, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if at := strings.Index(string(pack), string(b)); at >= 0 {
 			pack[at+len(b)/2] ^= 4
-			if err := os.WriteFile(path, pack, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, os.WriteFile(path, pack, 0o600))
 			return
 		}
 	}
@@ -417,13 +408,13 @@ func TestReader(t *testing.T) {
 	k.deliver(3000, bo)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	dir := t.TempDir()
 	r, err := restore.NewReader(context.Background(), k.source(st, "latest"), dir, func(int, int) {})
-	k.must(err)
+	testkit.NoError(t, err)
 	ctx := context.Background()
 	a, err := r.Account(ctx, "Anna@EXAMPLE.se")
-	k.must(err)
+	testkit.NoError(t, err)
 	read := func(box string, uid mailstore.UID) (got []string) {
 		uids := mailstore.Range{First: uid, Last: uid}
 		if uid == 0 {
@@ -436,7 +427,7 @@ func TestReader(t *testing.T) {
 			}
 			return nil
 		}, func(uid mailstore.UID) { t.Errorf("%d is lost", uid) })
-		k.must(err)
+		testkit.NoError(t, err)
 		return got
 	}
 	if got := read("", 0); !slices.Equal(got, want) {
@@ -455,7 +446,7 @@ func TestReader(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	// What it keeps on the disk meanwhile is noise.
-	k.must(filepath.WalkDir(dir, func(p string, e os.DirEntry, err error) error {
+	testkit.NoError(t, filepath.WalkDir(dir, func(p string, e os.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
@@ -468,20 +459,20 @@ func TestReader(t *testing.T) {
 		}
 		return err
 	}))
-	k.must(r.Close())
+	testkit.NoError(t, r.Close())
 }
 
 func TestForeign(t *testing.T) {
 	k := newKit(t)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
-	k.must(err)
+	testkit.NoError(t, err)
 	r, err := repo.Open(context.Background(), st, repo.ByGroup)
-	k.must(err)
+	testkit.NoError(t, err)
 	s, err := r.Find(context.Background(), "latest")
-	k.must(err)
+	testkit.NoError(t, err)
 	other, err := age.GenerateX25519Identity()
-	k.must(err)
+	testkit.NoError(t, err)
 	if _, err := restore.Open(context.Background(), r, s, []age.Identity{other}, k.ca); !errors.Is(err, restore.ErrIdentity) {
 		t.Errorf("another identity: %v", err)
 	}

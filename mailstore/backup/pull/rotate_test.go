@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/pull"
@@ -27,37 +28,37 @@ func (k *kit) rotate(accounts ...*lookup.Account) {
 	k.t.Helper()
 	former := k.Ring.CurrentRoot()
 	next, err := k.Ring.NewRoot()
-	k.must(err)
-	k.must(k.Ring.UseRoot(next))
+	testkit.NoError(k.t, err)
+	testkit.NoError(k.t, k.Ring.UseRoot(next))
 	c := &pb.Reseal{}
 	for _, a := range accounts {
 		a = k.Open(a.ID())
 		wrapped, err := k.Ring.WrapAccount(a.Keys().Account)
-		k.must(err)
+		testkit.NoError(k.t, err)
 		c.Items = append(c.Items, &pb.Reseal_Item{
 			What: pb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(a.ID())), Old: a.WrappedKeys(), Sealed: wrapped,
 		})
 	}
 	b, err := command.Encode(&pb.Command{Op: &pb.Command_Reseal{Reseal: c}})
-	k.must(err)
+	testkit.NoError(k.t, err)
 	_, err = k.Solo(cluster.Directory).Propose(context.Background(), cluster.Proposal{Op: cluster.OpID{byte(next)}, Command: b})
-	k.must(err)
+	testkit.NoError(k.t, err)
 	k.grants(grant.Grant{Name: "outside", Key: k.spki, Recipients: []string{k.id.Recipient().String()}})
-	k.must(k.Ring.DropRoot(former))
+	testkit.NoError(k.t, k.Ring.DropRoot(former))
 }
 
 // readable reads all messages of anna's out of a source, and returns their number.
 func (k *kit) readable(src *restore.Source) (n int) {
 	k.t.Helper()
 	r, err := restore.NewReader(context.Background(), src, k.t.TempDir(), func(int, int) {})
-	k.must(err)
+	testkit.NoError(k.t, err)
 	a, err := r.Account(context.Background(), "anna@example.se")
-	k.must(err)
+	testkit.NoError(k.t, err)
 	a, err = r.Unlock(a, []byte("password one"))
-	k.must(err)
+	testkit.NoError(k.t, err)
 	err = r.Messages(context.Background(), a, "", mailstore.Range{First: 1, Last: 1<<32 - 1}, func(*restore.Message) error { n++; return nil },
 		func(uid mailstore.UID) { k.t.Errorf("message %d is lost", uid) })
-	k.must(errors.Join(err, r.Close()))
+	testkit.NoError(k.t, errors.Join(err, r.Close()))
 	return n
 }
 
@@ -70,7 +71,7 @@ func TestRotatedWhilePulled(t *testing.T) {
 	st := repo.NewDir(vfs.NewMem(), "r")
 	once := sync.OnceFunc(func() { k.rotate(anna) })
 	_, err := k.pullWith(st, func(o *pull.Options) { o.OnProgress = func(pull.Progress) { once() } })
-	k.must(err)
+	testkit.NoError(t, err)
 	if n := k.readable(k.source(st, "latest")); n != 1 {
 		t.Errorf("%d messages", n)
 	}
@@ -92,10 +93,10 @@ func TestAtAfterRotation(t *testing.T) {
 	k.deliver(300, anna)
 	pause()
 	_, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	for i, at := range moments {
 		src, err := k.at(st, at)
-		k.must(err)
+		testkit.NoError(t, err)
 		if n := k.readable(src); n != 2+i {
 			t.Errorf("moment %d: %d messages", i, n)
 		}
@@ -115,14 +116,14 @@ func TestAtBetweenRotations(t *testing.T) {
 	k.Advance(time.Minute)
 	k.rotate(anna)
 	_, err := k.pullWith(st, withLogs)
-	k.must(err)
+	testkit.NoError(t, err)
 	src, err := k.at(st, between)
-	k.must(err)
+	testkit.NoError(t, err)
 	if _, err := restore.NewReader(t.Context(), src, t.TempDir(), func(int, int) {}); !errors.Is(err, restore.ErrKeyGone) {
 		t.Errorf("between: %v", err)
 	}
 	src, err = k.at(st, before)
-	k.must(err)
+	testkit.NoError(t, err)
 	if n := k.readable(src); n != 1 {
 		t.Errorf("before: %d messages", n)
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestCrash loses power after every step of a pull and of a prune: the
@@ -92,9 +94,7 @@ func TestCrash(t *testing.T) {
 			t.Fatalf("step %d: %+v", step, v)
 		}
 		snaps, _, err := r.Snapshots(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, s := range snaps {
 			whole(t, r, s, contents[s.Time().Sub(base)/time.Hour])
 		}
@@ -102,9 +102,8 @@ func TestCrash(t *testing.T) {
 		if err := work(left, &done); err != nil {
 			t.Fatalf("step %d: the next writer: %v", step, err)
 		}
-		if r, err = Open(t.Context(), NewDir(left, "r")); err != nil {
-			t.Fatal(err)
-		}
+		r, err = Open(t.Context(), NewDir(left, "r"))
+		testkit.NoError(t, err)
 		if v := verify(t, r, true); len(v.Problems) > 0 || len(v.Incomplete) > 0 || v.Snapshots != 1 {
 			t.Fatalf("step %d, after all: %+v", step, v)
 		}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestDamagedEnd: the index still lists the objects of a pack with a damaged tail,
@@ -19,38 +21,26 @@ func TestDamagedEnd(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(7, 8))
 	w, err := NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	var snaps []*Snapshot
 	contents := []*content{someContent(rng), someContent(rng)}
 	for i, c := range contents {
 		s, err := a.store(ctx, w, c, time.UnixMilli(1700000000000+int64(i)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		snaps = append(snaps, s)
 	}
 	l := w.objects[object{KindBody, sha256.Sum256(contents[1].bodies[0])}]
 	path := filepath.Join(dir, packFolder, w.packs[l.pack].String())
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b[len(b)-tailLen-1] ^= 1
-	if err := os.WriteFile(path, b, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(path, b, 0o600))
 	if _, err := w.Prune(ctx, snaps[:1], 0, func(int, int) {}); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Close())
 	r, err := Open(ctx, NewDir(vfs.Default, dir))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	whole(t, r, snaps[1], contents[1])
 }
 
@@ -59,9 +49,7 @@ func TestRepairCut(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(9, 10))
 	w, err := NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	c := someContent(rng)
 	if _, err := a.store(ctx, w, c, time.UnixMilli(1700000000000)); err != nil {
 		t.Fatal(err)
@@ -69,16 +57,11 @@ func TestRepairCut(t *testing.T) {
 	body := ID(sha256.Sum256(c.bodies[1]))
 	l := w.objects[object{KindBody, body}]
 	path := filepath.Join(dir, packFolder, w.packs[l.pack].String())
-	if err := errors.Join(w.Close(), os.Truncate(path, int64(l.off+l.size))); err != nil {
-		t.Fatal(err)
-	}
-	if w, err = NewWriter(ctx, NewDir(vfs.Default, dir), testCluster); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(w.Close(), os.Truncate(path, int64(l.off+l.size))))
+	w, err = NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
+	testkit.NoError(t, err)
 	defer w.Close()
-	if err := w.Forget(ctx, verify(t, w.Repo, true)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Forget(ctx, verify(t, w.Repo, true)))
 	if _, err := w.Get(ctx, KindBody, body); err != nil {
 		t.Error(err)
 	}
@@ -92,33 +75,20 @@ func TestRepairCut(t *testing.T) {
 func TestRepairSame(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	w, err := NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	b := noise(rand.New(rand.NewPCG(15, 16)), 5000)
 	id := ID(sha256.Sum256(b))
-	if err := errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx), w.updateIndex(ctx)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx), w.updateIndex(ctx)))
 	path := filepath.Join(dir, packFolder, w.packs[0].String())
 	raw, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	raw[0] ^= 1
-	if err := errors.Join(w.Close(), os.WriteFile(path, raw, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if w, err = NewWriter(ctx, NewDir(vfs.Default, dir), testCluster); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(w.Forget(ctx, verify(t, w.Repo, true)), w.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(w.Close(), os.WriteFile(path, raw, 0o600)))
+	w, err = NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
+	testkit.NoError(t, err)
+	testkit.NoError(t, errors.Join(w.Forget(ctx, verify(t, w.Repo, true)), w.Close()))
 	r, err := Open(ctx, NewDir(vfs.Default, dir))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := r.Get(ctx, KindBody, id); err != nil {
 		t.Error(err)
 	}
@@ -133,9 +103,7 @@ func TestPruneDamaged(t *testing.T) {
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(17, 18))
 	st := NewDir(vfs.Default, dir)
 	w, err := NewWriter(ctx, st, testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer func() { w.Close() }()
 	old, stays := someContent(rng), someContent(rng)
 	old.bodies = append(old.bodies, stays.bodies[0], stays.bodies[1]) // in the pack that is written again
@@ -147,27 +115,18 @@ func TestPruneDamaged(t *testing.T) {
 	l := w.objects[object{KindBody, sha256.Sum256(stays.bodies[0])}]
 	path := filepath.Join(dir, packFolder, w.packs[l.pack].String())
 	raw, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	raw[l.off] ^= 1
-	if err := os.WriteFile(path, raw, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(path, raw, 0o600))
 	all, _, err := w.Snapshots(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := w.Prune(ctx, all[:1], 0, func(int, int) {}); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "--repair") {
 		t.Errorf("pruned: %v", err)
 	}
 	w.Close()
-	if w, err = NewWriter(ctx, st, ""); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.Forget(ctx, verify(t, w.Repo, true)); err != nil {
-		t.Fatal(err)
-	}
+	w, err = NewWriter(ctx, st, "")
+	testkit.NoError(t, err)
+	testkit.NoError(t, w.Forget(ctx, verify(t, w.Repo, true)))
 	mustPrune(t, w)
 	mustPrune(t, w)
 	if _, err := w.Get(ctx, KindBody, sha256.Sum256(stays.bodies[1])); err != nil {
@@ -184,21 +143,15 @@ func TestPruneListLost(t *testing.T) {
 	ctx, rng := t.Context(), rand.New(rand.NewPCG(19, 20))
 	a, st := newAuthority(t), NewDir(vfs.NewMem(), "r")
 	w, err := NewWriter(ctx, st, testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer w.Close()
 	s, err := a.store(ctx, w, someContent(rng), time.UnixMilli(1700000000000))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	delete(w.objects, object{KindList, IDs(s.Parts[0].Lists)[0]})
 	if _, err := w.Prune(ctx, nil, 0, func(int, int) {}); !errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), "remove that file") {
 		t.Fatal(err)
 	}
-	if err := st.Remove(ctx, s.Name); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, st.Remove(ctx, s.Name))
 	if _, err := w.Prune(ctx, nil, 0, func(int, int) {}); err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // limitedStore is a storage in memory with a quota, a policy and counters.
@@ -130,13 +132,13 @@ func newHistory(t *testing.T) *history {
 // addPack adds bodies to the mail, and stores them in one pack.
 func (h *history) addPack(st Storage, count, size int) (bodies [][]byte) {
 	w, err := NewWriter(h.t.Context(), st, testCluster)
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	for range count {
 		b := append(noise(h.rng, 32), make([]byte, size-32)...)
-		noError(h.t, w.Put(h.t.Context(), KindBody, sha256.Sum256(b), b))
+		testkit.NoError(h.t, w.Put(h.t.Context(), KindBody, sha256.Sum256(b), b))
 		bodies = append(bodies, b)
 	}
-	noError(h.t, errors.Join(w.Flush(h.t.Context()), w.updateIndex(h.t.Context()), w.Close()))
+	testkit.NoError(h.t, errors.Join(w.Flush(h.t.Context()), w.updateIndex(h.t.Context()), w.Close()))
 	h.now.bodies = append(h.now.bodies, bodies...)
 	return bodies
 }
@@ -152,26 +154,26 @@ func (h *history) pull(st Storage) []byte {
 	h.pulls++
 	h.now.sealed = [][]byte{[]byte("the head"), noise(h.rng, 100)}
 	w, err := NewWriter(h.t.Context(), st, testCluster)
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	_, err = h.a.store(h.t.Context(), w, &h.now, time.UnixMilli(1700000000000+h.pulls))
-	noError(h.t, errors.Join(err, w.Close()))
+	testkit.NoError(h.t, errors.Join(err, w.Close()))
 	return h.now.sealed[1]
 }
 
 // tryPrune keeps only the newest snapshot.
 func (h *history) tryPrune(st Storage, maxUnused float64) (Pruned, error) {
 	w, err := NewWriter(h.t.Context(), st, "")
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	defer w.Close()
 	all, _, err := w.Snapshots(h.t.Context())
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	return w.Prune(h.t.Context(), all[:len(all)-1], maxUnused, func(int, int) {})
 }
 
 func (h *history) prune(st Storage, maxUnused float64) Pruned {
 	h.t.Helper()
 	p, err := h.tryPrune(st, maxUnused)
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	return p
 }
 
@@ -179,9 +181,9 @@ func (h *history) prune(st Storage, maxUnused float64) Pruned {
 func (h *history) checkMail(st Storage) *Repo {
 	h.t.Helper()
 	r, err := Open(h.t.Context(), st)
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	s, err := r.Find(h.t.Context(), "latest")
-	noError(h.t, err)
+	testkit.NoError(h.t, err)
 	whole(h.t, r, s, &h.now)
 	return r
 }
@@ -308,13 +310,13 @@ func TestPullsWithoutDelete(t *testing.T) {
 	}
 	r := h.checkMail(st)
 	named := 0
-	noError(t, (&Writer{Repo: r}).forEachIndexed(t.Context(), r.indexes, func(packIndex) { named++ }))
+	testkit.NoError(t, (&Writer{Repo: r}).forEachIndexed(t.Context(), r.indexes, func(packIndex) { named++ }))
 	if named != 100 {
 		t.Errorf("the index names %d packs", named)
 	}
 	done, err := r.Reading(t.Context(), time.Now(), &Snapshot{Name: "snapshots/a"})
-	noError(t, err)
-	noError(t, done())
+	testkit.NoError(t, err)
+	testkit.NoError(t, done())
 	if _, err := h.tryPrune(st, 0); !errors.Is(err, ErrDenied) {
 		t.Errorf("prune: %v", err)
 	}
@@ -330,7 +332,7 @@ func TestPruneIgnoresPlantedPlan(t *testing.T) {
 	h, st := newHistory(t), newLimitedStore()
 	h.pull(st)
 	files, err := st.List(t.Context(), snapshotFolder)
-	noError(t, err)
+	testkit.NoError(t, err)
 	st.files[planName] = []byte(`{"version":5,"snapshots":["snapshots/` + files[0].Name + `"]}`)
 	h.prune(st, 0)
 	h.checkRepo(st)
@@ -341,7 +343,7 @@ func TestGetEach(t *testing.T) {
 	h, st := newHistory(t), newLimitedStore()
 	bodies := slices.Concat(h.addPack(st, 100, 100), h.addPack(st, 100, 100))
 	r, err := Open(t.Context(), st)
-	noError(t, err)
+	testkit.NoError(t, err)
 	damaged, absent := ID(sha256.Sum256(bodies[7])), ID{1}
 	at := r.objects[object{KindBody, damaged}]
 	st.files[packName(r.packs[at.pack])][at.off]++
@@ -351,7 +353,7 @@ func TestGetEach(t *testing.T) {
 	}
 	clear(st.reads)
 	var got []ID
-	noError(t, r.GetEach(t.Context(), KindBody, ids, func(f Fetched) error {
+	testkit.NoError(t, r.GetEach(t.Context(), KindBody, ids, func(f Fetched) error {
 		got = append(got, f.ID)
 		want := map[ID]error{damaged: ErrDamaged, absent: ErrMissing}[f.ID]
 		if !errors.Is(f.Lost, want) || (want == nil && sha256.Sum256(f.Data) != f.ID) {
@@ -410,7 +412,7 @@ func TestPackNamesFormat(t *testing.T) {
 	st := newLimitedStore()
 	w := &Writer{Repo: &Repo{st: st}}
 	packs := []*packUse{{packIndex: packIndex{pack: ID{0xab}}}, {packIndex: packIndex{pack: ID{1}}}}
-	noError(t, w.writePackNames(t.Context(), unusedName, packs))
+	testkit.NoError(t, w.writePackNames(t.Context(), unusedName, packs))
 	if got := string(st.files["unused"]); got != want {
 		t.Errorf("got %q", got)
 	}
@@ -438,7 +440,7 @@ func TestSnapshotsHoldNoChunks(t *testing.T) {
 	h, st := newHistory(t), newLimitedStore()
 	h.pull(st)
 	all, _, err := h.checkMail(st).Snapshots(t.Context())
-	noError(t, err)
+	testkit.NoError(t, err)
 	for _, part := range all[0].Parts {
 		if part.Chunks != nil {
 			t.Errorf("%d bytes of ids stay in memory", len(part.Chunks))
@@ -451,7 +453,7 @@ func TestVerifyCountsDamagedChunk(t *testing.T) {
 	h.pull(st)
 	r := h.checkMail(st)
 	s, err := r.Find(t.Context(), "latest")
-	noError(t, err)
+	testkit.NoError(t, err)
 	at := r.objects[object{KindSealed, IDs(s.Parts[0].Chunks)[0]}]
 	st.files[packName(r.packs[at.pack])][at.off]++
 	if v := verify(t, r, true); v.Incomplete[s.Name] != 1 {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestReadWhilePruned: prunes that rewrite packs do not disturb verification or
@@ -21,9 +23,7 @@ func TestReadWhilePruned(t *testing.T) {
 	ctx, st := t.Context(), NewDir(vfs.NewMem(), "r")
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(11, 12))
 	w, err := NewWriter(ctx, st, testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer w.Close()
 	kept := someContent(rng)
 	var snaps []*Snapshot
@@ -34,15 +34,11 @@ func TestReadWhilePruned(t *testing.T) {
 			c = kept
 		}
 		s, err := a.store(ctx, w, c, time.UnixMilli(1700000000000+int64(i)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		snaps = append(snaps, s)
 	}
 	r, err := Open(ctx, st)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for i := range 2 {
 		p, err := w.Prune(ctx, snaps[i:i+1], 0, func(int, int) {})
 		if err != nil || p.Rewritten == 0 {
@@ -60,9 +56,7 @@ func TestReadWhilePruned(t *testing.T) {
 	}
 	id := snaps[2].Core.Head
 	l := w.objects[object{KindSealed, id}]
-	if err := st.Remove(ctx, packFolder+"/"+w.packs[l.pack].String()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, st.Remove(ctx, packFolder+"/"+w.packs[l.pack].String()))
 	if _, err := r.Get(ctx, KindSealed, id); !errors.Is(err, ErrMissing) {
 		t.Errorf("an object that is lost: %v", err)
 	}
@@ -94,9 +88,7 @@ func TestOpenWhilePruned(t *testing.T) {
 			ctx, st := t.Context(), NewDir(vfs.NewMem(), "r")
 			a, rng := newAuthority(t), rand.New(rand.NewPCG(13, 14))
 			w, err := NewWriter(ctx, st, testCluster)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			defer w.Close()
 			var snaps []*Snapshot
 			contents := []*content{someContent(rng), someContent(rng)}
@@ -104,9 +96,7 @@ func TestOpenWhilePruned(t *testing.T) {
 			contents[0].bodies = append(contents[0].bodies, contents[1].bodies[0])
 			for i, c := range contents {
 				s, err := a.store(ctx, w, c, time.UnixMilli(1700000000000+int64(i)))
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				snaps = append(snaps, s)
 			}
 			r, err := Open(ctx, &busy{Storage: st, folder: folder, do: func() {
@@ -115,9 +105,7 @@ func TestOpenWhilePruned(t *testing.T) {
 				}
 				mustPrune(t, w)
 			}})
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if v := verify(t, r, false); len(v.Problems) > 0 || len(v.Incomplete) > 0 || v.Snapshots != 1 {
 				t.Errorf("%+v", v)
 			}
@@ -143,13 +131,9 @@ func TestPruneAgain(t *testing.T) {
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(5, 6))
 	old, stays := someContent(rng), someContent(rng)
 	w, err := NewWriter(ctx, st, testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, b := range stays.bodies { // into the pack of the first
-		if err := w.Put(ctx, KindBody, sha256.Sum256(b), b); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Put(ctx, KindBody, sha256.Sum256(b), b))
 	}
 	at := time.UnixMilli(1700000000000)
 	for i, c := range []*content{old, stays} {
@@ -159,28 +143,20 @@ func TestPruneAgain(t *testing.T) {
 	}
 	prune := func(st Storage) error {
 		w, err := NewWriter(ctx, st, "")
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		all, _, err := w.Snapshots(ctx)
 		if err == nil {
 			_, err = w.Prune(ctx, all[:len(all)-1], 0, func(int, int) {})
 		}
 		return errors.Join(err, w.Close())
 	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, w.Close())
 	if err := prune(unindexed{st}); !errors.Is(err, errPower) {
 		t.Fatal(err)
 	}
-	if err := errors.Join(prune(st), prune(st)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(prune(st), prune(st)))
 	r, err := Open(ctx, st)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	all, _, err := r.Snapshots(ctx)
 	if err != nil || len(all) != 1 {
 		t.Fatalf("%d snapshots, %v", len(all), err)
@@ -198,19 +174,13 @@ func TestPruneAgain(t *testing.T) {
 func TestPruneFirst(t *testing.T) {
 	ctx := t.Context()
 	w, err := NewWriter(ctx, NewDir(vfs.NewMem(), "r"), testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer w.Close()
 	b := []byte("a body")
 	id := ID(sha256.Sum256(b))
-	if err := errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx)); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx)))
 	p, err := w.Prune(ctx, nil, 0, func(int, int) {})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := w.Get(ctx, KindBody, id); err != nil || p != (Pruned{}) {
 		t.Errorf("%+v, and what was brought: %v", p, err)
 	}
@@ -220,14 +190,10 @@ func TestPruneFirst(t *testing.T) {
 func TestReading(t *testing.T) {
 	ctx, st := t.Context(), NewDir(vfs.NewMem(), "r")
 	w, err := NewWriter(ctx, st, testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer w.Close()
 	r, err := Open(ctx, st)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	now := time.UnixMilli(1700000000000)
 	indexed := func(at time.Time, want ...string) {
 		t.Helper()
@@ -238,32 +204,21 @@ func TestReading(t *testing.T) {
 	}
 	indexed(now)
 	done, err := r.Reading(ctx, now, &Snapshot{Name: "snapshots/a"}, &Snapshot{Name: "snapshots/b"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := r.Reading(ctx, now.Add(time.Hour), &Snapshot{Name: "snapshots/c"}); err != nil {
 		t.Fatal(err)
 	}
 	indexed(now.Add(readingFor), "snapshots/a", "snapshots/b", "snapshots/c")
-	if err := done(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, done())
 	indexed(now, "snapshots/c")
 	indexed(now.Add(readingFor + 2*time.Hour))
 	indexed(now) // it went for good
 }
 
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func mustPrune(t *testing.T, w *Writer, leave ...*Snapshot) {
 	t.Helper()
 	_, err := w.Prune(t.Context(), leave, 0, func(int, int) {})
-	noError(t, err)
+	testkit.NoError(t, err)
 }
 
 // lossy is a storage that confirms the write of a pack and keeps something else. It
@@ -301,14 +256,14 @@ func TestPruneLosesNewPacks(t *testing.T) {
 			ctx, st := t.Context(), NewDir(vfs.NewMem(), "r")
 			a, rng := newAuthority(t), rand.New(rand.NewPCG(21, 22))
 			w, err := NewWriter(ctx, st, testCluster)
-			noError(t, err)
+			testkit.NoError(t, err)
 			defer w.Close()
 			old, stays := someContent(rng), someContent(rng)
 			old.bodies = append(old.bodies, stays.bodies[0], stays.bodies[1])
 			first, err := a.store(ctx, w, old, time.UnixMilli(1700000000000))
-			noError(t, err)
+			testkit.NoError(t, err)
 			second, err := a.store(ctx, w, stays, time.UnixMilli(1700000000001))
-			noError(t, err)
+			testkit.NoError(t, err)
 			w.st = lossy{st, keep, map[string][]byte{}}
 			mustPrune(t, w, first)
 			w.st = st
@@ -325,13 +280,13 @@ func TestPruneLosesNewPacks(t *testing.T) {
 func TestHiddenFiles(t *testing.T) {
 	ctx, fs := t.Context(), vfs.NewMem()
 	for _, folder := range []string{"", packFolder, indexFolder, snapshotFolder} {
-		noError(t, fs.MkdirAll(fs.PathJoin("r", folder), 0o700))
+		testkit.NoError(t, fs.MkdirAll(fs.PathJoin("r", folder), 0o700))
 		f, err := fs.Create(fs.PathJoin("r", folder, ".DS_Store"), vfs.WriteCategoryUnspecified)
-		noError(t, err)
-		noError(t, f.Close())
+		testkit.NoError(t, err)
+		testkit.NoError(t, f.Close())
 	}
 	w, err := NewWriter(ctx, NewDir(fs, "r"), testCluster)
-	noError(t, err)
+	testkit.NoError(t, err)
 	defer w.Close()
 	mustPrune(t, w)
 	if v := verify(t, w.Repo, true); len(v.Problems) > 0 {

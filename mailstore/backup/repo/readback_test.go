@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // fullStore behaves like Garage 2.2.0 on a full disk: it confirms and lists a file, but
@@ -91,13 +93,13 @@ func pullTwice(t *testing.T, st *fullStore, rng *rand.Rand) {
 	st.prefix, st.cached, st.keepFiles = "", false, false
 	c.sealed = append(c.sealed, noise(rng, 100)) // the new pack has another name
 	s, err := pull(1)
-	noError(t, err)
+	testkit.NoError(t, err)
 	r, err := Open(ctx, st)
-	noError(t, err)
+	testkit.NoError(t, err)
 	whole(t, r, s, c)
 
 	w, err := NewWriter(ctx, st, "")
-	noError(t, err)
+	testkit.NoError(t, err)
 	defer w.Close()
 	mustPrune(t, w)
 	mustPrune(t, w)

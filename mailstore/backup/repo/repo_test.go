@@ -20,8 +20,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"altmail.se/altmail/cluster/goldentest"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -41,19 +40,14 @@ func newAuthority(t testing.TB) *authority {
 	t.Helper()
 	a := &authority{node: strings.Repeat("ab", 16)}
 	var err error
-	if a.ca, err = pki.NewCA(testCluster, time.Now()); err != nil {
-		t.Fatal(err)
-	}
-	if a.key, err = pki.NewKey(); err != nil {
-		t.Fatal(err)
-	}
+	a.ca, err = pki.NewCA(testCluster, time.Now())
+	testkit.NoError(t, err)
+	a.key, err = pki.NewKey()
+	testkit.NoError(t, err)
 	csr, err := pki.NewCSR(a.key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if a.cert, err = a.ca.Sign(csr, a.node, time.Hour, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	a.cert, err = a.ca.Sign(csr, a.node, time.Hour, time.Now())
+	testkit.NoError(t, err)
 	return a
 }
 
@@ -155,9 +149,7 @@ func quiet(int64, int64) {}
 func verify(t testing.TB, r *Repo, data bool) *Verified {
 	t.Helper()
 	v, err := r.Verify(t.Context(), data, quiet)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return v
 }
 
@@ -170,20 +162,14 @@ func TestWriteAndRead(t *testing.T) {
 	var snaps []*Snapshot
 	for i, c := range []*content{one, two} {
 		w, err := NewWriter(ctx, NewDir(fs, "r"), testCluster)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := NewWriter(ctx, NewDir(fs, "r"), testCluster); !errors.Is(err, ErrLocked) {
 			t.Fatalf("a second writer: %v", err)
 		}
 		s, err := a.store(ctx, w, c, time.UnixMilli(1700000000000+int64(i)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		snaps = append(snaps, s)
-		if err := w.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Close())
 	}
 	if _, err := NewWriter(ctx, NewDir(fs, "r"), "ff00.1"); !errors.Is(err, ErrOther) {
 		t.Fatalf("another cluster's: %v", err)
@@ -192,9 +178,7 @@ func TestWriteAndRead(t *testing.T) {
 		t.Fatalf("the cluster after a restore: %v", err)
 	}
 	r, err := Open(ctx, NewDir(fs, "r"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	whole(t, r, snaps[0], one)
 	whole(t, r, snaps[1], two)
 	for _, data := range []bool{false, true} {
@@ -215,9 +199,7 @@ func TestWriteAndRead(t *testing.T) {
 // TestNotOurs: a directory that holds something else is not made a repository.
 func TestNotOurs(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "thesis.txt"), []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(filepath.Join(dir, "thesis.txt"), []byte("x"), 0o600))
 	if _, err := NewWriter(t.Context(), NewDir(vfs.Default, dir), testCluster); !errors.Is(err, ErrExists) {
 		t.Fatalf("got %v", err)
 	}
@@ -238,7 +220,7 @@ func TestNowhere(t *testing.T) {
 // TestDamage corrupts, truncates and removes each file. Verify names it, intact
 // objects stay readable, and the next pull fetches the lost ones.
 func TestDamage(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -249,21 +231,15 @@ func TestDamage(t *testing.T) {
 	fresh := func(t *testing.T) (string, []string) {
 		dir := t.TempDir()
 		w, err := NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := a.store(ctx, w, c, time.UnixMilli(1700000000000)); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Close())
 		var files []string
 		for _, f := range []string{packFolder, indexFolder, snapshotFolder} {
 			es, err := os.ReadDir(filepath.Join(dir, f))
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			for _, e := range es {
 				files = append(files, f+"/"+e.Name())
 			}
@@ -281,9 +257,7 @@ func TestDamage(t *testing.T) {
 			t.Run(strings.Split(name, "/")[0]+fmt.Sprint(n)+"/"+how, func(t *testing.T) {
 				path := filepath.Join(dir, name)
 				b, err := os.ReadFile(path)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				switch how {
 				case "flip":
 					b[rng.IntN(len(b))] ^= 1 << rng.IntN(8)
@@ -293,13 +267,9 @@ func TestDamage(t *testing.T) {
 				case "missing":
 					err = os.Remove(path)
 				}
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				r, err := Open(ctx, NewDir(vfs.Default, dir))
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				v := verify(t, r, true)
 				named := slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.File == name })
 				// A removed index file or snapshot is undetectable: the packs duplicate the
@@ -331,22 +301,15 @@ func TestDamage(t *testing.T) {
 				}
 				// The next pull: what the index knows to be lost comes again.
 				w, err := NewWriter(ctx, NewDir(vfs.Default, dir), testCluster)
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				defer w.Close()
 				if how == "flip" && pack {
-					if err := w.Forget(ctx, v); err != nil {
-						t.Fatal(err)
-					}
+					testkit.NoError(t, w.Forget(ctx, v))
 				}
 				s, err := a.store(ctx, w, c, time.UnixMilli(1700000009000))
-				if err != nil {
-					t.Fatal(err)
-				}
-				if r, err = Open(ctx, NewDir(vfs.Default, dir)); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
+				r, err = Open(ctx, NewDir(vfs.Default, dir))
+				testkit.NoError(t, err)
 				whole(t, r, s, c)
 			})
 		}
@@ -395,17 +358,13 @@ func TestKeep(t *testing.T) {
 func TestWrongClock(t *testing.T) {
 	ctx, a, rng := t.Context(), newAuthority(t), rand.New(rand.NewPCG(17, 18))
 	w, err := NewWriter(ctx, NewDir(vfs.NewMem(), "r"), testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer w.Close()
 	day := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	var snaps []*Snapshot
 	for _, at := range []time.Time{day, day.AddDate(10, 0, 0), day.AddDate(0, 0, 1), day.AddDate(0, 0, 2)} {
 		s, err := a.store(ctx, w, someContent(rng), at)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		snaps = append(snaps, s)
 		a.more++
 	}
@@ -415,9 +374,7 @@ func TestWrongClock(t *testing.T) {
 		}
 	}
 	all, _, err := w.Snapshots(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if stay, _ := (Keep{}).Choose(all, day.AddDate(0, 1, 0)); stay[len(stay)-1].ID != snaps[3].ID {
 		t.Errorf("%v is kept as the newest", stay[len(stay)-1].Time())
 	}
@@ -446,9 +403,7 @@ func TestGolden(t *testing.T) {
 	pack := append(append(append([]byte(packMagic), body...), "meta"...), packTail(es)...)
 	s := &Snapshot{CoreBytes: []byte(`{"version":5,"cluster":"00.1","node":"n","time":1700000000000,"head":"` + sealed.String() + `","groups":[]}`), Signature: []byte{1}, NodeCert: []byte{2}, CACert: []byte{3}, Parts: []Parts{}}
 	snap, err := encodeSnapshot(s)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	index := encodeIndex([]packIndex{{sha256.Sum256(pack), es}})
 	list := EncodeBodies([]Body{{ID{1}, 5}, {ID{2}, 70000}})
 	var b strings.Builder
@@ -459,7 +414,7 @@ func TestGolden(t *testing.T) {
 		fmt.Fprintf(&b, "%s\n%s", g.name, hex.Dump(g.bytes))
 	}
 	path := filepath.Join("testdata", "formats.txt")
-	goldentest.Check(t, path, b.String())
+	testkit.CheckGolden(t, path, b.String())
 	if got, err := parseTail(packTail(es), int64(len(pack))); err != nil || !slices.Equal(got, es) {
 		t.Errorf("pack: %v, %v", got, err)
 	}
@@ -493,9 +448,7 @@ func FuzzIndex(f *testing.F) {
 
 func FuzzSnapshot(f *testing.F) {
 	b, err := encodeSnapshot(&Snapshot{CoreBytes: []byte(`{"version":5,"groups":[{"chunks":1}]}`), Parts: []Parts{{Chunks: make([]byte, 32)}}})
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Add(b[len(snapshotMagic) : len(b)-32])
 	f.Fuzz(func(t *testing.T, j []byte) {
 		b := append([]byte(snapshotMagic), j...)
@@ -512,13 +465,9 @@ func FuzzSnapshot(f *testing.F) {
 func TestSignature(t *testing.T) {
 	ctx, a := t.Context(), newAuthority(t)
 	w, err := NewWriter(ctx, NewDir(vfs.NewMem(), "r"), testCluster)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	s, err := a.store(ctx, w, someContent(rand.New(rand.NewPCG(7, 8))), time.UnixMilli(1700000000000))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if fp, err := s.Check(); err != nil || fp != pki.Fingerprint(a.ca.Cert().Raw) {
 		t.Fatal(err)
 	}
@@ -544,9 +493,7 @@ func TestFewFiles(t *testing.T) {
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(10, 11))
 	for day := range 40 {
 		w, err := NewWriter(ctx, NewDir(fs, "r"), testCluster)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		c := someContent(rng)
 		for range 200 {
 			c.bodies = append(c.bodies, noise(rng, 64))
@@ -554,16 +501,12 @@ func TestFewFiles(t *testing.T) {
 		if _, err := a.store(ctx, w, c, time.UnixMilli(1700000000000).AddDate(0, 0, day)); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, w.Close())
 	}
 	count := map[string]int{}
 	for _, f := range folders {
 		files, err := NewDir(fs, "r").List(ctx, f)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		count[f] = len(files)
 	}
 	want := map[string]int{packFolder: 40, snapshotFolder: 40, readingFolder: 0, tempFolder: 0, indexFolder: 8}

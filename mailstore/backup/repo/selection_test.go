@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // TestByGroup: a repository finds exactly the selected bodies, also through an index file that
@@ -17,32 +19,32 @@ import (
 func TestByGroup(t *testing.T) {
 	ctx, st := t.Context(), NewDir(vfs.NewMem(), "r")
 	w, err := NewWriter(ctx, st, testCluster)
-	noError(t, err)
+	testkit.NoError(t, err)
 	var groups [2][]Body
 	for i := range uint64(largeIndex/entryLen + 10_000) {
 		b := binary.BigEndian.AppendUint64(nil, i)
-		noError(t, w.Put(ctx, KindBody, sha256.Sum256(b), b))
+		testkit.NoError(t, w.Put(ctx, KindBody, sha256.Sum256(b), b))
 		if i%100 < 2 {
 			groups[i%2] = append(groups[i%2], Body{sha256.Sum256(b), 8})
 		}
 		if i%5000 == 0 {
-			noError(t, w.Flush(ctx))
+			testkit.NoError(t, w.Flush(ctx))
 		}
 	}
-	noError(t, w.Flush(ctx))
-	noError(t, w.updateIndex(ctx))
-	noError(t, w.Close())
+	testkit.NoError(t, w.Flush(ctx))
+	testkit.NoError(t, w.updateIndex(ctx))
+	testkit.NoError(t, w.Close())
 	for _, list := range groups {
 		slices.SortFunc(list, func(a, b Body) int { return bytes.Compare(a.ID[:], b.ID[:]) })
 	}
 	for bad := range 2 {
 		r, err := Open(ctx, st, ByGroup)
-		noError(t, err)
+		testkit.NoError(t, err)
 		for g, list := range groups {
-			noError(t, r.SelectBodies(ctx, list))
+			testkit.NoError(t, r.SelectBodies(ctx, list))
 			for _, b := range list {
 				_, err := r.Get(ctx, KindBody, b.ID)
-				noError(t, err)
+				testkit.NoError(t, err)
 			}
 			if r.Has(KindBody, groups[1-g][0].ID) || len(r.objects) > 0 || len(r.Bad) != bad || len(r.indexes) != 1-bad {
 				t.Fatalf("group %d: %d objects outside the selection, %d index files, bad %v", g, len(r.objects), len(r.indexes), r.Bad)
@@ -50,9 +52,9 @@ func TestByGroup(t *testing.T) {
 		}
 		name := indexFolder + "/" + w.indexes[0].String()
 		index, err := st.Read(ctx, name, 0, -1)
-		noError(t, err)
+		testkit.NoError(t, err)
 		index[len(indexMagic)+36+5]++ // the id of the first body
-		noError(t, st.Write(ctx, name, index))
+		testkit.NoError(t, st.Write(ctx, name, index))
 	}
 }
 
@@ -62,20 +64,20 @@ func TestPruneByGroup(t *testing.T) {
 	ctx, st := t.Context(), NewDir(vfs.NewMem(), "r")
 	a, rng := newAuthority(t), rand.New(rand.NewPCG(1, 2))
 	w, err := NewWriter(ctx, st, testCluster)
-	noError(t, err)
+	testkit.NoError(t, err)
 	for range 3 {
 		_, err := a.store(ctx, w, someContent(rng), time.Now())
-		noError(t, err)
+		testkit.NoError(t, err)
 	}
-	noError(t, w.Close())
+	testkit.NoError(t, w.Close())
 	w, err = NewWriter(ctx, st, "", ByGroup)
-	noError(t, err)
+	testkit.NoError(t, err)
 	defer w.Close()
 	if p, err := w.Prune(ctx, nil, 0, func(int, int) {}); err != nil || p.Objects > 0 {
 		t.Fatalf("pruned %+v: %v", p, err)
 	}
 	r, err := Open(ctx, st, ByGroup)
-	noError(t, err)
+	testkit.NoError(t, err)
 	if v := verify(t, r, true); v.Snapshots != 3 || len(v.Incomplete)+len(v.Problems) > 0 {
 		t.Errorf("%+v", v)
 	}

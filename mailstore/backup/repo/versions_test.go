@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // lockedStore keeps every version, and removes only delete markers. Each change takes a second.
@@ -106,23 +108,23 @@ func TestUndelete(t *testing.T) {
 			theft := st.now()
 			for name, data := range maps.Clone(st.files) {
 				if strings.Contains(attack, "overwrite") {
-					noError(t, st.Write(ctx, name, noise(h.rng, len(data))))
+					testkit.NoError(t, st.Write(ctx, name, noise(h.rng, len(data))))
 				}
 				if strings.Contains(attack, "delete") {
-					noError(t, st.Remove(ctx, name))
+					testkit.NoError(t, st.Remove(ctx, name))
 				}
 			}
 			if _, err := NewWriter(ctx, st, testCluster); err == nil {
 				t.Fatal("a pull begins anew")
 			}
-			noError(t, st.Write(ctx, "snapshots/planted", []byte("x")))
+			testkit.NoError(t, st.Write(ctx, "snapshots/planted", []byte("x")))
 
 			err := errPower
 			for tries := 0; errors.Is(err, errPower) && tries < 50; tries++ {
 				st.killAt = st.changes + 3
 				_, err = Undelete(ctx, st, theft, func(int, int) {})
 			}
-			noError(t, err)
+			testkit.NoError(t, err)
 			st.killAt = 0
 			h.checkRepo(st)
 			if u, err := Undelete(ctx, st, theft, func(int, int) {}); err != nil || u != (Undeleted{}) {
@@ -159,10 +161,10 @@ func TestUndeleteWithoutTime(t *testing.T) {
 			// The lifecycle rule erases the pruned snapshot.
 			maps.DeleteFunc(st.versions, func(_ string, v []FileVersion) bool { return v[0].IsMarker })
 			for name := range maps.Clone(st.files) {
-				noError(t, st.Write(ctx, name, []byte(content)))
+				testkit.NoError(t, st.Write(ctx, name, []byte(content)))
 			}
 			_, err := Undelete(ctx, st, time.Time{}, func(int, int) {})
-			noError(t, err)
+			testkit.NoError(t, err)
 			h.checkRepo(st)
 			if p := h.prune(st, 0.05); p.Unused != 100 {
 				t.Errorf("%+v", p)
@@ -176,10 +178,10 @@ func TestUndeleteWithoutTime(t *testing.T) {
 func TestUndeleteAfterOriginalExpired(t *testing.T) {
 	ctx, h, st := t.Context(), newHistory(t), newLockedStore()
 	h.pull(st)
-	noError(t, st.Write(ctx, configName, []byte("noise")))
+	testkit.NoError(t, st.Write(ctx, configName, []byte("noise")))
 	for range 2 {
 		_, err := Undelete(ctx, st, time.Time{}, func(int, int) {})
-		noError(t, err)
+		testkit.NoError(t, err)
 		h.checkRepo(st)
 		st.versions[configName] = st.versions[configName][:2]
 	}

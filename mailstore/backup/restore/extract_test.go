@@ -9,6 +9,7 @@ import (
 
 	"filippo.io/age"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -22,28 +23,22 @@ hello
 `
 
 func TestExtract(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	first, err := age.GenerateHybridIdentity()
-	must(err)
+	testkit.NoError(t, err)
 	var in, out bytes.Buffer
 	w, err := age.Encrypt(&in, first.Recipient())
-	must(err)
+	testkit.NoError(t, err)
 	_, err = io.WriteString(w, goldenExtract)
-	must(errors.Join(err, w.Close()))
+	testkit.NoError(t, errors.Join(err, w.Close()))
 	x, err := OpenExtract(bytes.NewReader(in.Bytes()), first.String())
-	must(err)
-	must(x.Messages(3, func(*Message) error { return errors.New("UID 3 was not skipped") }, func(mailstore.UID) {}))
+	testkit.NoError(t, err)
+	testkit.NoError(t, x.Messages(3, func(*Message) error { return errors.New("UID 3 was not skipped") }, func(mailstore.UID) {}))
 	key, written, lost, err := x.Seal(&out)
-	must(err)
+	testkit.NoError(t, err)
 	second, err := age.ParseHybridIdentity(key)
-	must(err)
+	testkit.NoError(t, err)
 	r, err := age.Decrypt(bytes.NewReader(out.Bytes()), second)
-	must(err)
+	testkit.NoError(t, err)
 	if got, err := io.ReadAll(r); err != nil || string(got) != goldenExtract || written != 1 || lost != 1 {
 		t.Errorf("%d written, %d lost, %v:\n%s", written, lost, err, got)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"filippo.io/age"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -54,9 +55,7 @@ func listChunks(t *testing.T, sizes []chunkSize, tables ...testTable) (chunks []
 		chunks = append(chunks, testChunk{string(from), rows, len(records)})
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return chunks
 }
 
@@ -114,13 +113,9 @@ func TestOversizeRowIsAChunk(t *testing.T) {
 
 func TestLargeSealsGetLargeChunks(t *testing.T) {
 	classic, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	hybrid, err := age.GenerateHybridIdentity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for _, c := range []struct {
 		recipient  age.Recipient
 		count, KiB int
@@ -130,13 +125,9 @@ func TestLargeSealsGetLargeChunks(t *testing.T) {
 		{hybrid.Recipient(), 8, 80},
 	} {
 		sealer, err := wire.NewSealer([32]byte{}, nil, slices.Repeat([]age.Recipient{c.recipient}, c.count))
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		_, empty, err := sealer.Chunk(0, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if first := chooseChunkSizes(len(empty))[0]; first.min+first.extra != c.KiB<<10 {
 			t.Errorf("%d of %T: %+v", c.count, c.recipient, first)
 		}

@@ -12,26 +12,22 @@ import (
 	"filippo.io/age"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // golden compares with, or writes, a hex dump.
 func golden(t *testing.T, name string, b []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
-	goldentest.Check(t, path, hex.Dump(b))
+	testkit.CheckGolden(t, path, hex.Dump(b))
 }
 
 func TestFrames(t *testing.T) {
 	var b bytes.Buffer
 	for k := KindChunk; k <= KindNotHere; k++ {
-		if err := Write(&b, k, []byte{byte(k), 0xaa}, []byte("payload")); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, Write(&b, k, []byte{byte(k), 0xaa}, []byte("payload")))
 	}
-	if err := Write(&b, KindEnd); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, Write(&b, KindEnd))
 	golden(t, "frames.hex", b.Bytes())
 	whole := bytes.Clone(b.Bytes())
 	r := NewReader(&b)
@@ -56,9 +52,7 @@ func TestFrames(t *testing.T) {
 		}
 	}
 	b.Reset()
-	if err := Write(&b, KindError, []byte("no")); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, Write(&b, KindError, []byte("no")))
 	var re *RemoteError
 	if _, _, err := NewReader(&b).Next(); !errors.As(err, &re) || re.Text != "no" {
 		t.Fatal(err)
@@ -68,36 +62,26 @@ func TestFrames(t *testing.T) {
 func testSealer(t *testing.T) (*Sealer, *age.X25519Identity, [32]byte) {
 	t.Helper()
 	id, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	index := [32]byte{1, 2, 3}
 	s, err := NewSealer(index, []string{"b", "a"}, []age.Recipient{id.Recipient()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return s, id, index
 }
 
 func TestSeal(t *testing.T) {
 	s, id, index := testSealer(t)
 	hid, head, err := s.Head(&Head{Cluster: "c.1", Roots: map[uint32][]byte{1: make([]byte, 32)}, Current: 1, Index: index[:], Recipients: []string{"a", "b"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	cid, chunk, err := s.Chunk(7, []byte("records"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	// The ids are those of every node and every time.
 	golden(t, "ids.hex", append(hid[:], cid[:]...))
 	if s.ChunkID(7, []byte("records")) != cid || s.ChunkID(8, []byte("records")) == cid {
 		t.Fatal("ids")
 	}
 	o, err := NewOpener([]age.Identity{id}, head)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if b, err := o.Chunk(7, cid, chunk); err != nil || string(b) != "records" {
 		t.Fatalf("%q: %v", b, err)
 	}
@@ -113,13 +97,9 @@ func TestSeal(t *testing.T) {
 	}
 	// Somebody who knows the recipients, but not the cluster's keys.
 	f, err := NewSealer([32]byte{9}, []string{"b", "a"}, s.to)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	_, forged, err := f.Chunk(7, []byte("forged!"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := o.Chunk(7, cid, forged); !errors.Is(err, ErrSealed) {
 		t.Fatalf("a forged chunk: %v", err)
 	}
@@ -137,17 +117,11 @@ func TestLog(t *testing.T) {
 	golden(t, "entries.hex", b)
 	s, id, index := testSealer(t)
 	_, head, err := s.Head(&Head{Cluster: "c.1", Roots: map[uint32][]byte{1: make([]byte, 32)}, Current: 1, Index: index[:], Recipients: []string{"a", "b"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	o, err := NewOpener([]age.Identity{id}, head)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	lid, sealed, err := s.Log(7, "c.1", b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if got, err := o.Log(7, lid, sealed); err != nil || !reflect.DeepEqual(got, entries) {
 		t.Fatalf("%+v: %v", got, err)
 	}
@@ -156,9 +130,7 @@ func TestLog(t *testing.T) {
 	}
 	// The same numbers of another incarnation are other entries.
 	lid, sealed, err = s.Log(7, "c.2", b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if _, err := o.Log(7, lid, sealed); !errors.Is(err, ErrSealed) {
 		t.Errorf("the log of another incarnation: %v", err)
 	}
@@ -183,9 +155,7 @@ func FuzzEntries(f *testing.F) {
 
 func FuzzFrames(f *testing.F) {
 	var b bytes.Buffer
-	if err := Write(&b, KindBody, make([]byte, 40)); err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, Write(&b, KindBody, make([]byte, 40)))
 	f.Add(b.Bytes())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := NewReader(bytes.NewReader(b))

@@ -16,7 +16,7 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
-	"altmail.se/altmail/cluster/waittest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/backup/bucket"
 )
 
@@ -59,7 +59,7 @@ type Store struct {
 // NewStore starts a store that ends with the test.
 func NewStore(t testing.TB) *Store {
 	s := &Store{t: t, Backend: s3mem.New()}
-	s.check(s.Backend.CreateBucket(bucketName))
+	testkit.NoError(t, s.Backend.CreateBucket(bucketName))
 	s3 := gofakes3.New(s.Backend).Server()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if IsRead(r) {
@@ -82,13 +82,6 @@ func NewStore(t testing.TB) *Store {
 	return s
 }
 
-func (s *Store) check(err error) {
-	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-}
-
 // SetFault replaces the fault; nil ends it.
 func (s *Store) SetFault(f Fault) { s.fault.Store(&f) }
 
@@ -98,14 +91,14 @@ func (s *Store) CountReads() int { return int(s.reads.Load()) }
 // AwaitReads waits until CountReads has reached n.
 func (s *Store) AwaitReads(n int) {
 	s.t.Helper()
-	waittest.Until(s.t, time.Minute, fmt.Sprint(n, " reads"), func() bool { return s.CountReads() >= n })
+	testkit.WaitUntil(s.t, time.Minute, fmt.Sprint(n, " reads"), func() bool { return s.CountReads() >= n })
 }
 
 // ListKeys returns the keys of all objects, ascending.
 func (s *Store) ListKeys() (keys []string) {
 	s.t.Helper()
 	list, err := s.Backend.ListBucket(bucketName, nil, gofakes3.ListBucketPage{})
-	s.check(err)
+	testkit.NoError(s.t, err)
 	for _, o := range list.Contents {
 		keys = append(keys, o.Key)
 	}
@@ -122,10 +115,10 @@ func (s *Store) ListBodies() []string {
 func (s *Store) ReadObject(key string) []byte {
 	s.t.Helper()
 	o, err := s.Backend.GetObject(bucketName, key, nil)
-	s.check(err)
+	testkit.NoError(s.t, err)
 	data, err := io.ReadAll(o.Contents)
-	s.check(err)
-	s.check(o.Contents.Close())
+	testkit.NoError(s.t, err)
+	testkit.NoError(s.t, o.Contents.Close())
 	return data
 }
 
@@ -134,12 +127,12 @@ func (s *Store) WriteObject(key string, data []byte) {
 	s.t.Helper()
 	meta := map[string]string{"Last-Modified": time.Now().UTC().Format(http.TimeFormat)}
 	_, err := s.Backend.PutObject(bucketName, key, meta, bytes.NewReader(data), int64(len(data)), nil)
-	s.check(err)
+	testkit.NoError(s.t, err)
 }
 
 // DeleteObject removes an object.
 func (s *Store) DeleteObject(key string) {
 	s.t.Helper()
 	_, err := s.Backend.DeleteObject(bucketName, key)
-	s.check(err)
+	testkit.NoError(s.t, err)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -33,9 +34,7 @@ func (r *rig) auditLog() (h AuditHead, log []string, faults []AuditFault) {
 			return nil
 		})
 	}
-	if err := errors.Join(err, rd.Close()); err != nil {
-		r.t.Fatal(err)
-	}
+	testkit.NoError(r.t, errors.Join(err, rd.Close()))
 	return h, log, faults
 }
 
@@ -52,9 +51,7 @@ func TestAuditWithCommand(t *testing.T) {
 	statetest.Equal(t, "end", []uint64{h.Seq, h.Records}, []uint64{3, 3})
 	rd := r.d.Read()
 	groups, err := rd.Groups()
-	if err := errors.Join(err, rd.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, rd.Close()))
 	statetest.Equal(t, "groups", groups, []cluster.GroupID{7})
 }
 
@@ -151,18 +148,14 @@ func TestAuditFaults(t *testing.T) {
 				t.Fatal(err)
 			}
 			b := machine.Pebble(r.db).NewBatch()
-			if err := errors.Join(c.do(b, bytes.Clone(was)), b.Commit(pebble.NoSync)); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, errors.Join(c.do(b, bytes.Clone(was)), b.Commit(pebble.NoSync)))
 			_, _, faults := r.auditLog()
 			var got []uint64
 			for _, f := range faults {
 				got = append(got, f.Seq)
 			}
 			statetest.Equal(t, "named", got, c.want)
-			if err := errors.Join(machine.Pebble(r.db).Set(key(c.seq), was, pebble.NoSync), machine.Pebble(r.db).Delete(key(7), pebble.NoSync)); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, errors.Join(machine.Pebble(r.db).Set(key(c.seq), was, pebble.NoSync), machine.Pebble(r.db).Delete(key(7), pebble.NoSync)))
 		})
 	}
 }
@@ -173,27 +166,17 @@ func TestAuditInstalled(t *testing.T) {
 	r.do(pb.Code_OK, audited("a", nil))
 	r.do(pb.Code_OK, audited("b", nil))
 	db, err := machine.Open(vfs.NewMem(), "state", testOptions)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	d, err := Open(db)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	v, err := r.d.View()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	end, err := AuditHeadIn(v.(machine.RowView))
 	statetest.Equal(t, "end in the view", []any{end.Seq, err}, []any{uint64(2), nil})
 	st, err := d.Stage(v.Index())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	statetest.Stream(t, v, st)
-	if err := errors.Join(st.Verify(v.Digest()), st.Install(), v.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(st.Verify(v.Digest()), st.Install(), v.Close()))
 	c := &rig{t: t, db: db, d: d, index: r.index, now: r.now}
 	for _, x := range []*rig{r, c} {
 		x.do(pb.Code_OK, audited("c", nil))
@@ -203,7 +186,5 @@ func TestAuditInstalled(t *testing.T) {
 	statetest.Equal(t, "end", two, one)
 	statetest.Equal(t, "log", log, []string{"1 a", "2 b", "3 c"})
 	statetest.Equal(t, "faults", len(faults), 0)
-	if err := errors.Join(d.Close(), db.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(d.Close(), db.Close()))
 }

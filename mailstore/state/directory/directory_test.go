@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -27,9 +28,7 @@ func newRig(t *testing.T) *rig {
 	t.Helper()
 	db := openDB(t)
 	d, err := Open(db)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	r := &rig{t: t, db: db, d: d, now: statetest.StartTime}
 	t.Cleanup(func() {
 		ps, err := d.Check(context.Background())
@@ -50,13 +49,9 @@ func (r *rig) do(want pb.Code, c *pb.Command) *pb.Result {
 	res, err := r.d.Apply([]cluster.Entry{{
 		Index: r.index, Term: 1, Kind: cluster.KindCommand, Time: r.now, First: r.now, Op: statetest.OpID(r.index), Command: statetest.Encode(r.t, c),
 	}})
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	testkit.NoError(r.t, err)
 	out, err := command.DecodeResult(res[0].Value)
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	testkit.NoError(r.t, err)
 	if out.Code != want {
 		r.t.Fatalf("%T answered %s, want %s", c.Op, out.Code, want)
 	}
@@ -107,9 +102,7 @@ func TestDirectoryAccounts(t *testing.T) {
 	statetest.Equal(t, "credentials", []any{len(cs), err}, []any{2, nil})
 	acc, _, _ := rd.Account(1)
 	before := acc.Version
-	if err := rd.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, rd.Close())
 	r.do(pb.Code_OK, set(2, true))
 	r.do(pb.Code_OK, set(3, true))
 	rd = r.d.Read()
@@ -123,9 +116,7 @@ func TestDirectoryAccounts(t *testing.T) {
 	statetest.Equal(t, "addresses", []any{len(as), err}, []any{2, nil})
 	ad, found, err := rd.AddressByHash(mailstore.Hash(statetest.Hash("alias@example.org")))
 	statetest.Equal(t, "address", []any{uint64(ad.Account), string(ad.Sealed), found, err}, []any{1, "sealed alias@example.org", true, nil})
-	if err := rd.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, rd.Close())
 	shred := &pb.Command{Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}}
 	r.do(pb.Code_NOT_PERMITTED, shred)
 	r.do(pb.Code_OK, status(1, pb.AccountStatus_CLOSING))
@@ -137,9 +128,7 @@ func TestDirectoryAccounts(t *testing.T) {
 	rd = r.d.Read()
 	acc, found, err = rd.Account(1)
 	statetest.Equal(t, "shredded", []any{len(acc.WrappedKeys), acc.Addresses, acc.Credentials, found, err}, []any{0, 0, 0, true, nil})
-	if err := rd.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, rd.Close())
 	if changes == 0 {
 		t.Error("no change was told")
 	}
@@ -207,9 +196,7 @@ func TestDirectoryCluster(t *testing.T) {
 	}
 	ds, err := rd.Domains()
 	statetest.Equal(t, "domains", []any{len(ds), err}, []any{1, nil})
-	if err := rd.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, rd.Close())
 	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_RemoveDomain{RemoveDomain: &pb.RemoveDomain{Hash: statetest.Hash("example.org")}}})
 	r.do(pb.Code_INVALID, &pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: 5}}})
 }
@@ -221,20 +208,14 @@ func TestMembersSurvivePowerLoss(t *testing.T) {
 	open := func(fs vfs.FS) (*machine.DB, *Machine) {
 		t.Helper()
 		db, err := machine.Open(fs, "state", testOptions)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		d, err := Open(db)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return db, d
 	}
 	shut := func(db *machine.DB, d *Machine) {
 		t.Helper()
-		if err := errors.Join(d.Close(), db.Close()); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, errors.Join(d.Close(), db.Close()))
 	}
 	db, d := open(fs)
 	r := &rig{t: t, db: db, d: d, now: statetest.StartTime}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -45,9 +46,7 @@ func TestRoots(t *testing.T) {
 		rd := r.d.Read()
 		defer rd.Close()
 		rows, err := rd.Roots()
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		var got []RootState
 		for _, row := range rows {
 			got = append(got, row.State)
@@ -112,13 +111,11 @@ func accountRow(t *testing.T, d *Machine, id uint64) AccountRow {
 	rd := d.Read()
 	defer rd.Close()
 	var out AccountRow
-	if err := rd.Accounts(func(a *AccountRow) error {
+	testkit.NoError(t, rd.Accounts(func(a *AccountRow) error {
 		if uint64(a.ID) == id {
 			out = *a
 		}
 		return nil
-	}); err != nil {
-		t.Fatal(err)
-	}
+	}))
 	return out
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // known fails for each key of the database that the filter leaves out, and
@@ -17,17 +18,13 @@ func (r *rig) known(f *filter) (n int) {
 	it, err := Pebble(r.db).NewIter(&pebble.IterOptions{
 		LowerBound: r.m.TableKey(nil, seenFirst), UpperBound: r.m.TableKey(nil, seenLast+1),
 	})
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, err)
 	for ok := it.First(); ok; ok = it.Next() {
 		if n++; !f.has(it.Key()) {
 			r.tb.Fatalf("row %d of table %02x is not known", n, it.Key()[PrefixLen])
 		}
 	}
-	if err := CloseIter(it, nil); err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, CloseIter(it, nil))
 	return n
 }
 

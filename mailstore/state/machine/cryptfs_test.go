@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -23,52 +24,36 @@ func TestOnCryptfs(t *testing.T) {
 	under := vfs.NewCrashableMem()
 	fs := cryptfs.New(under, oneKey{})
 	src, dst := newRig(t, vfs.NewMem()), newRig(t, fs)
-	src.must(put(0))
+	src.applyOK(put(0))
 	canary := []byte("known plaintext in a summary, well known")
 	for i := range 200 {
-		src.must(putValue(i+1, bytes.Repeat(canary, 20)))
+		src.applyOK(putValue(i+1, bytes.Repeat(canary, 20)))
 	}
 	v, err := src.m.View()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	st, err := dst.m.Stage(v.Index())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	statetest.Stream(t, v, st)
 	want := v.Digest()
-	if err := v.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := st.Verify(want); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, v.Close())
+	testkit.NoError(t, st.Verify(want))
 	scan := func(when string, dir string) (files int) {
 		names, err := under.List(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, n := range names {
 			path := under.PathJoin(dir, n)
 			info, err := under.Stat(path)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			if info.IsDir() {
 				continue
 			}
 			f, err := under.Open(path)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			b := make([]byte, info.Size())
 			if n, err := f.ReadAt(b, 0); n != len(b) {
 				t.Fatal(err)
 			}
-			if err := f.Close(); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, f.Close())
 			if bytes.Contains(b, canary[:20]) {
 				t.Errorf("%s: %s holds plaintext", when, path)
 			}
@@ -79,9 +64,7 @@ func TestOnCryptfs(t *testing.T) {
 	if n := scan("staged", "state/stage/1"); n == 0 {
 		t.Error("nothing was staged where it is looked for")
 	}
-	if err := st.Install(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, st.Install())
 	dst.index = src.index
 	next := src.entry(put(1000))
 	src.apply(next)
@@ -109,49 +92,36 @@ func TestPowerLossDuringInstall(t *testing.T) {
 	src := newRig(t, vfs.NewMem())
 	fill(src, 100)
 	v, err := src.m.View()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	want := v.Digest()
 	var blocks [][]byte
 	for after, done := []byte(nil), false; !done; {
 		var b []byte
-		if b, after, done, err = v.Read(after, minBlock); err != nil {
-			t.Fatal(err)
-		}
+		b, after, done, err = v.Read(after, minBlock)
+		testkit.NoError(t, err)
 		blocks = append(blocks, b)
 	}
 	index, term := v.Index()
-	if err := v.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, v.Close())
 	states := map[cluster.Digest]int{}
 	// clone is called at every write below; it keeps the power loss of one.
 	for k := 0; k < 200; k += 3 {
 		mem := vfs.NewCrashableMem()
 		lossy := &lossFS{FS: mem, left: -1}
 		dst := newRig(t, lossy)
-		dst.must(put(0))
+		dst.applyOK(put(0))
 		if _, _, err := dst.m.Sync(); err != nil {
 			t.Fatal(err)
 		}
 		old, _ := dst.m.Digest()
 		lossy.arm(k, func() *vfs.MemFS { return mem.CrashClone(vfs.CrashCloneCfg{}) })
 		st, err := dst.m.Stage(index, term)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for _, b := range blocks {
-			if err := st.Write(b); err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, st.Write(b))
 		}
-		if err := st.Verify(want); err != nil {
-			t.Fatal(err)
-		}
-		if err := st.Install(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, st.Verify(want))
+		testkit.NoError(t, st.Install())
 		lost := lossy.taken()
 		installed := lost == nil
 		if installed { // fewer writes than k: the loss is after the install

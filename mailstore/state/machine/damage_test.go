@@ -39,7 +39,7 @@ func closedState(t *testing.T) (clone func() *vfs.MemFS, names []string, d clust
 	r := newRig(t, cryptfs.New(mem, oneKey{}))
 	fill(r, 20)
 	statetest.NoError(t, Pebble(r.db).Flush())
-	r.must(put(1000))
+	r.applyOK(put(1000))
 	d, _ = r.m.Digest()
 	r.close()
 	dir, err := mem.OpenDir("state")
@@ -140,7 +140,7 @@ func TestCrashIsNotDamage(t *testing.T) {
 	r.close()
 	again := newRig(t, fs)
 	again.ops = r.ops
-	again.must(put(1000))
+	again.applyOK(put(1000))
 	statetest.NoError(t, again.db.Compact(t.Context()))
 	again.close()
 	if len(disks) < 300 {

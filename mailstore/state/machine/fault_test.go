@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
@@ -40,13 +41,9 @@ func TestWriteErrors(t *testing.T) {
 			var fatal atomic.Int32
 			opts.Fatal = func(error) { fatal.Add(1) }
 			db, err := Open(fs, "state", opts)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			m, err := openToy(db, 1)
-			if err != nil {
-				t.Fatal(err)
-			}
+			testkit.NoError(t, err)
 			r := &rig{tb: t, db: db, m: m, now: statetest.StartTime}
 			digests := map[uint64]cluster.Digest{0: {}}
 			synced := uint64(0)
@@ -90,7 +87,7 @@ func TestWriteErrors(t *testing.T) {
 				t.Fatalf("synced to %d, after the loss %d with digest %s, was %s", synced, at, d, digests[at])
 			}
 			if at == 0 {
-				after.must(put(0))
+				after.applyOK(put(0))
 			}
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -53,7 +54,7 @@ func putValue(n int, value []byte) *pb.Command {
 // fill writes the rows 1 to n.
 func fill(r *rig, n int) {
 	for i := range n {
-		r.must(put(i + 1))
+		r.applyOK(put(i + 1))
 	}
 }
 
@@ -74,13 +75,9 @@ var testOptions = Options{CacheBytes: 8 << 20, MemTableBytes: 4 << 20}
 func newRig(tb testing.TB, fs vfs.FS) *rig {
 	tb.Helper()
 	db, err := Open(fs, "state", testOptions)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	testkit.NoError(tb, err)
 	m, err := openToy(db, 1)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	testkit.NoError(tb, err)
 	r := &rig{tb: tb, db: db, m: m, now: max(statetest.StartTime, m.Time())}
 	r.index, _ = m.Applied()
 	tb.Cleanup(r.close)
@@ -139,14 +136,12 @@ func (r *rig) result(v cluster.Result) *pb.Result {
 		r.tb.Fatal("entry was skipped")
 	}
 	res, err := command.DecodeResult(v.Value)
-	if err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, err)
 	return res
 }
 
-// must executes a command that has to succeed.
-func (r *rig) must(c *pb.Command) {
+// applyOK executes a command that has to succeed.
+func (r *rig) applyOK(c *pb.Command) {
 	r.tb.Helper()
 	if res := r.result(r.apply(r.entry(c))[0]); res.Code != pb.Code_OK {
 		r.tb.Fatalf("%T answered %s", c.Op, res.Code)
@@ -156,8 +151,6 @@ func (r *rig) must(c *pb.Command) {
 // rows counts the rows of a table.
 func (r *rig) rows(table byte) (n int) {
 	s := r.m.Snapshot()
-	if err := errors.Join(s.Scan(s.TableKey(nil, table), func(_, _ []byte) error { n++; return nil }), s.Close()); err != nil {
-		r.tb.Fatal(err)
-	}
+	testkit.NoError(r.tb, errors.Join(s.Scan(s.TableKey(nil, table), func(_, _ []byte) error { n++; return nil }), s.Close()))
 	return n
 }

@@ -8,18 +8,18 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // TestInstallWhileSnapshotsClose covers a race in Pebble 2.1.7, which ended the process. Another
 // group's install causes such a flush.
 func TestInstallWhileSnapshotsClose(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	src, dst := newRig(t, vfs.NewMem()), newRig(t, vfs.NewMem())
 	for range 80 {
-		src.must(put(1))
-		dst.must(put(1))
+		src.applyOK(put(1))
+		dst.applyOK(put(1))
 		v, err := src.m.View()
 		statetest.NoError(t, err)
 		st, err := dst.m.Stage(v.Index())

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -32,7 +33,7 @@ func TestLaterVersionStops(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			fs := vfs.NewMem()
 			r := newRig(t, fs)
-			r.must(put(0))
+			r.applyOK(put(0))
 			before, at := r.m.Digest()
 			if _, err := r.m.Apply([]cluster.Entry{good(r), bad(r)}); !errors.Is(err, command.ErrLevel) {
 				t.Fatalf("got %v", err)
@@ -78,12 +79,12 @@ func TestCheckEntry(t *testing.T) {
 // never executed again.
 func TestForgetOperations(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(put(0))
+	r.applyOK(put(0))
 	first := r.entry(put(1))
 	r.apply(first)
 	// Pretend that many commands came between.
 	r.m.clock.commands += opCommands
-	r.must(put(2))
+	r.applyOK(put(2))
 	again := func() pb.Code {
 		r.index++
 		e := first
@@ -92,7 +93,7 @@ func TestForgetOperations(t *testing.T) {
 	}
 	statetest.Equal(t, "old by count only", again(), pb.Code_OK)
 	r.now += opWindow + 1000
-	r.must(put(3))
+	r.applyOK(put(3))
 	statetest.Equal(t, "old by both", again(), pb.Code_EXPIRED)
 	statetest.Equal(t, "exists", r.rows(tabToy), 4)
 	// First at zero is a proposer that knows no time: fine until something
@@ -112,14 +113,14 @@ func TestForgetOperations(t *testing.T) {
 	r.m.clock.commands += opCommands
 	r.now += opWindow + 1000
 	for i := range 20 {
-		r.must(put(10 + i))
+		r.applyOK(put(10 + i))
 	}
 	statetest.Equal(t, "remembered", r.rows(tabOp), 20)
 }
 
 func TestSetLevel(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	r.must(&pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: 1}}})
+	r.applyOK(&pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: 1}}})
 	statetest.Equal(t, "level", r.m.Level(), 1)
 }
 
@@ -139,19 +140,14 @@ func TestReopenAndDrop(t *testing.T) {
 	if err := r.db.Drop(1); err == nil {
 		t.Error("an open group was dropped")
 	}
-	if err := r.m.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.m.Close())
 	if _, err := r.m.Apply(nil); err == nil {
 		t.Error("a closed machine applied")
 	}
-	if err := r.db.Drop(1); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, r.db.Drop(1))
 	var err error
-	if r.m, err = openToy(r.db, 1); err != nil {
-		t.Fatal(err)
-	}
+	r.m, err = openToy(r.db, 1)
+	testkit.NoError(t, err)
 	empty, i := r.m.Digest()
 	statetest.Equal(t, "dropped", []any{empty, i}, []any{cluster.Digest{}, 0})
 	r.index = 0

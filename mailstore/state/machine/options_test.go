@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // staleListFS lists an options file that is gone by the time it is opened.
@@ -16,7 +18,5 @@ func (s staleListFS) List(dir string) ([]string, error) {
 
 func TestRenewOptionsWhilePebbleDeletes(t *testing.T) {
 	db := &DB{fs: staleListFS{vfs.NewMem()}, dir: "/"}
-	if err := db.renewOptions(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, db.renewOptions())
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // smallPebbleTypes reach no generic types.
@@ -17,9 +19,7 @@ var smallPebbleTypes = []string{"pebble.WriteOptions", "pebble.IterValidityState
 // TestTypesHidePebble enforces the rule that pebble.go explains.
 func TestTypesHidePebble(t *testing.T) {
 	names, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	files := token.NewFileSet()
 	checkType := func(n ast.Node) bool {
 		selector, ok := n.(*ast.SelectorExpr)
@@ -38,9 +38,7 @@ func TestTypesHidePebble(t *testing.T) {
 			continue
 		}
 		file, err := parser.ParseFile(files, name, nil, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for n := range ast.Preorder(file) {
 			switch n := n.(type) {
 			case *ast.TypeSpec:

@@ -13,7 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -75,7 +75,7 @@ func (k *fileKeys) drop(used map[uint32]int) (dropped int) {
 // exact state not before the last synced one. A file that was removed and
 // comes back with the loss may name a key that is gone.
 func TestPowerLossDuringKeyChange(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	if testing.Short() {
 		t.Skip("long and sequential")
 	}
@@ -103,28 +103,22 @@ func TestPowerLossDuringKeyChange(t *testing.T) {
 					r = again
 				}
 				if round == 0 {
-					r.must(put(0))
+					r.applyOK(put(0))
 					digests[r.index], _ = r.m.Digest()
 				}
 				for i := range 6 {
-					r.must(put(round*10 + i + 1))
+					r.applyOK(put(round*10 + i + 1))
 					digests[r.index], _ = r.m.Digest()
 				}
 				at, _, err := r.m.Sync()
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				loss.mu.Lock()
 				synced = at
 				loss.mu.Unlock()
 				keys.next()
-				if err := r.db.Compact(t.Context()); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, r.db.Compact(t.Context()))
 				used, err := cryptfs.EpochsInUse(mem, "state")
-				if err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, err)
 				loss.mu.Lock() // a loss happens before a key is dropped or after
 				dropped += keys.drop(used)
 				loss.mu.Unlock()

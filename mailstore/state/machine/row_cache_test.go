@@ -33,7 +33,7 @@ func TestRecentRowsKeepSnapshots(t *testing.T) {
 	r.m.Cache(tabToy)
 	var snapshots []Snapshot
 	for _, v := range [][]byte{[]byte("one"), []byte("two"), make([]byte, maxRecent), []byte("three")} {
-		r.must(putValue(0, v))
+		r.applyOK(putValue(0, v))
 		snapshots = append(snapshots, r.m.Snapshot())
 		for i := range snapshots {
 			statetest.NoError(t, sameAsDatabase(&snapshots[i], 1))
@@ -61,14 +61,14 @@ func TestRecentRowsDuringApply(t *testing.T) {
 		})
 	}
 	for i := range 1000 {
-		r.must(putValue(i%3, fmt.Append(nil, i)))
+		r.applyOK(putValue(i%3, fmt.Append(nil, i)))
 	}
 }
 
 func TestInstallDropsRecentRows(t *testing.T) {
 	src, dst := newRig(t, vfs.NewMem()), newRig(t, vfs.NewMem())
 	dst.m.Cache(tabToy)
-	dst.must(putValue(1, []byte("replaced")))
+	dst.applyOK(putValue(1, []byte("replaced")))
 	fill(src, 3)
 	v, err := src.m.View()
 	statetest.NoError(t, err)
@@ -83,8 +83,8 @@ func TestInstallDropsRecentRows(t *testing.T) {
 func TestDeleteDropsRecentRow(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	r.m.Cache(tabToy)
-	r.must(putValue(0, []byte("deleted")))
-	r.must(putValue(0, []byte(deleteRow)))
+	r.applyOK(putValue(0, []byte("deleted")))
+	r.applyOK(putValue(0, []byte(deleteRow)))
 	s := r.m.Snapshot()
 	statetest.NoError(t, errors.Join(sameAsDatabase(&s, 1), s.Close()))
 	statetest.Equal(t, "rows", r.rows(tabToy), 0)

@@ -50,7 +50,7 @@ func killedState(t *testing.T) (clone func() *vfs.MemFS, names []string) {
 	statetest.NoError(t, errors.Join(st.Verify(v.Digest()), st.Install(), v.Close()))
 	r.index, r.ops = src.index, src.ops
 	for i := range 5 {
-		r.must(put(100 + i))
+		r.applyOK(put(100 + i))
 		switch {
 		case i < 2:
 			statetest.NoError(t, Pebble(r.db).Flush())

@@ -9,23 +9,20 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // A block from another node is checked before anything in it is used.
 func FuzzBlock(f *testing.F) {
 	enc, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest))
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	v := &view{enc: enc}
 	f.Add(v.packBlock(PutBytes(PutBytes(nil, []byte{tabToy, 1}), []byte("value"))))
 	f.Add(v.packBlock(slices.Repeat(PutBytes(PutBytes(nil, []byte{tabToy, 1}), []byte("value")), 50)))
 	f.Add(v.packBlock(nil))
 	dec, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(1<<20))
-	if err != nil {
-		f.Fatal(err)
-	}
+	testkit.NoError(f, err)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		raw, err := openBlock(dec, b)
 		if err != nil {
@@ -42,9 +39,7 @@ func TestStageRefuses(t *testing.T) {
 	src := newRig(t, vfs.NewMem())
 	fill(src, 60)
 	v, err := src.m.View()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer func() {
 		if err := v.Close(); err != nil {
 			t.Error(err)
@@ -55,14 +50,10 @@ func TestStageRefuses(t *testing.T) {
 		t.Fatalf("want more than one block: %v %v", done, err)
 	}
 	second, _, _, err := v.Read(next, minBlock)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	dst := newRig(t, vfs.NewMem())
 	s, err := dst.m.Stage(v.Index())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	for i := range block {
 		bad := append([]byte{}, block...)
 		bad[i] ^= 0x10
@@ -73,24 +64,18 @@ func TestStageRefuses(t *testing.T) {
 	if s.Next() != nil {
 		t.Fatal("a refused block moved the stage")
 	}
-	if err := s.Write(second); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s.Write(second))
 	if err := s.Write(block); !errors.Is(err, ErrBadBlock) {
 		t.Errorf("an older block: %v", err)
 	}
 	// A second stage discards the first.
 	s2, err := dst.m.Stage(v.Index())
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if err := s.Write(second); !errors.Is(err, ErrStage) {
 		t.Errorf("a discarded stage: %v", err)
 	}
 	statetest.Stream(t, v, s2)
-	if err := s2.Verify(v.Digest()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, s2.Verify(v.Digest()))
 	for range 200 { // the machine overtakes the stage
 		dst.index++
 		dst.apply(cluster.Entry{Index: dst.index, Term: 1, Kind: cluster.KindConfig})

@@ -17,7 +17,7 @@ func Replicas[P any, M interface {
 	cluster.Machine
 	Check(context.Context) ([]P, error)
 }](t *testing.T, seed uint64, open func(replica int) (M, error), next func(*rand.Rand) *pb.Command) {
-	must := func(err error) {
+	applyOK := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
@@ -27,8 +27,8 @@ func Replicas[P any, M interface {
 	for i := range ms {
 		var err error
 		ms[i], err = open(i)
-		must(err)
-		defer func() { must(ms[i].Close()) }()
+		applyOK(err)
+		defer func() { applyOK(ms[i].Close()) }()
 	}
 	rng := rand.New(rand.NewPCG(seed, 1))
 	now := uint64(StartTime)
@@ -52,7 +52,7 @@ func Replicas[P any, M interface {
 		}
 		e.Index = uint64(i + 1)
 		res, err := ms[0].Apply([]cluster.Entry{e})
-		must(err)
+		applyOK(err)
 		done = append(done, e)
 		batch = append(batch, e)
 		answers = append(answers, res...)
@@ -64,7 +64,7 @@ func Replicas[P any, M interface {
 			continue
 		}
 		res, err = ms[1].Apply(batch)
-		must(err)
+		applyOK(err)
 		for k := range res {
 			if !bytes.Equal(res[k].Value, answers[k].Value) {
 				t.Fatalf("seed %d: entry %d has two results", seed, batch[k].Index)
@@ -77,8 +77,8 @@ func Replicas[P any, M interface {
 		}
 		batch = nil
 		answers = nil
-		must(ms[1].Close())
+		applyOK(ms[1].Close())
 		ms[1], err = open(1)
-		must(err)
+		applyOK(err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"testing"
 
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 )
 
 // Sample is a row and an empty row of its kind to decode into.
@@ -25,7 +25,7 @@ func GoldenRows[R any](
 	for name, s := range samples {
 		b := encode(s.Row, nil)
 		path := filepath.Join("testdata", name+".hex")
-		goldentest.Check(t, path, hex.EncodeToString(b)+"\n")
+		testkit.CheckGolden(t, path, hex.EncodeToString(b)+"\n")
 		err := decode(s.Empty, b)
 		if err != nil || !reflect.DeepEqual(s.Empty, s.Row) {
 			t.Errorf("%s came back as %+v, %v", name, s.Empty, err)

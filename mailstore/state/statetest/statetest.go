@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 )
@@ -15,9 +16,7 @@ import (
 // NoError ends the test if err is not nil.
 func NoError(t *testing.T, err error) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 }
 
 // ID returns 16 equal bytes.
@@ -69,12 +68,8 @@ func Stream(tb testing.TB, v cluster.View, s cluster.Stage) {
 	tb.Helper()
 	for {
 		block, next, done, err := v.Read(s.Next(), 0)
-		if err != nil {
-			tb.Fatal(err)
-		}
-		if err := s.Write(block); err != nil {
-			tb.Fatal(err)
-		}
+		testkit.NoError(tb, err)
+		testkit.NoError(tb, s.Write(block))
 		if string(s.Next()) != string(next) {
 			tb.Fatalf("stage continues at %x, view at %x", s.Next(), next)
 		}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/backup/wire"
 )
 
@@ -26,19 +26,15 @@ func buildSampleFrames(t testing.TB) []byte {
 		writeInventory(b, bodySet{1, 2}, bodySet{1, 3}),
 		wire.Write(b, wire.KindEnd),
 	)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return b.Bytes()
 }
 
 func TestGoldenBundle(t *testing.T) {
 	frames := buildSampleFrames(t)
-	goldentest.Check(t, "testdata/bundle.hex", hex.Dump(frames))
+	testkit.CheckGolden(t, "testdata/bundle.hex", hex.Dump(frames))
 	var s Survivor
-	if err := readFrames(bytes.NewReader(frames), s.noteFrame); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, readFrames(bytes.NewReader(frames), s.noteFrame))
 	r := s.findReplica(1)
 	if !r.hasState || r.findStamp(5).term != 2 || !slices.Equal(r.needed.subtract(r.held), bodySet{3}) {
 		t.Errorf("the replica is %+v", r)

@@ -12,7 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -39,7 +39,7 @@ func (s *testSurvivor) exportFor(t *testing.T, recipient *Survivor) *Survivor {
 // the exports that it is asked for, and with an interruption. Each group must end in its newest
 // surviving state, with every body that any survivor had.
 func TestRandomSurvivors(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	h := recordHistory(t)
 	for seed := range *recoveries {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/slowtest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -60,7 +60,7 @@ func queueMessage(t *testing.T, s *storetest.Stack, a *lookup.Account) {
 
 // The directory has missed a lock, and only the queue has something under the new keys.
 func TestUnreadableQueue(t *testing.T) {
-	slowtest.SkipUnlessEnabled(t)
+	testkit.MarkSlow(t)
 	for name, change := range map[string]func(*testing.T, *storetest.Stack, *lookup.Account){
 		"a new entry": queueMessage,
 		"a reply to an older entry": func(t *testing.T, s *storetest.Stack, a *lookup.Account) {

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/audit"
@@ -36,9 +37,7 @@ func TestRecordFormat(t *testing.T) {
 		t.Fatal(err)
 	}
 	sealed, err := store.Lookup.ReadSealedRecord("settings")
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	plain, err := store.Ring.OpenRoot(keyring.Kind(49), []byte("settings"), sealed)
 	if want := `{"version":1,"values":{"limits.message_size":"'1000KiB'","stale_reads":"true"}}`; err != nil || string(plain) != want {
 		t.Errorf("got %s, %v", plain, err)
@@ -120,9 +119,7 @@ func TestLogHasNoAddress(t *testing.T) {
 	if _, err := m.Change(t.Context(), values, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.update(m.Current(), true); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, m.update(m.Current(), true))
 	if strings.Contains(log.String(), "@") || !strings.Contains(log.String(), "https://example.org/terms") {
 		t.Errorf("the log is:\n%s", &log)
 	}
@@ -140,9 +137,7 @@ func TestInterruptedChangeOfAuditKeep(t *testing.T) {
 		r.Values = values
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	if warnings := m.ListWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0].Text, "set audit.keep 900d") {
 		t.Errorf("the warnings are %q", warnings)
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/settings"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -17,9 +18,7 @@ import (
 func TestBrakeDefersNotedAndSetKinds(t *testing.T) {
 	dir := t.TempDir()
 	err := Note(dir, "1-57-9f86d081", []string{"deliver:11", "purge"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	text, err := os.ReadFile(filepath.Join(dir, "skipped", "1-57-9f86d081"))
 	if err != nil || string(text) != "deliver:11\npurge\n" {
 		t.Errorf("the note is %q, %v", text, err)
@@ -27,9 +26,7 @@ func TestBrakeDefersNotedAndSetKinds(t *testing.T) {
 	cfg := config.Default()
 	cfg.Store.DeferredCommands = []string{"expunge:5"}
 	brake, err := Open(dir, settings.New(cfg))
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	deliverTo := func(first, second uint64) *pb.Command {
 		return &pb.Command{Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{{Account: first}, {Account: second}}}}}
 	}
@@ -45,9 +42,7 @@ func TestBrakeDefersNotedAndSetKinds(t *testing.T) {
 		{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 1}}}: cluster.ErrUnavailable,
 	} {
 		encoded, err := proto.Marshal(c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		err = brake.AdmitCommand(encoded)
 		if !errors.Is(err, want) {
 			t.Errorf("%v: got %v, want %v", c, err, want)

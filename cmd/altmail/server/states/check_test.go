@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/body"
 )
 
@@ -28,14 +29,10 @@ func TestCheckBody(t *testing.T) {
 		lost, deleted := cluster.BodyID{1}, cluster.BodyID{2}
 		live := refers{here: true, late: true, lost: true}
 		j, err := journal.Open(vfs.NewMem(), "journal", journal.Options{Fatal: func(err error) { t.Error(err) }})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer j.Close()
 		s, err := body.Open(vfs.NewMem(), "bodies", j, body.Options{Live: live, Fatal: func(err error) { t.Error(err) }})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		defer s.Close()
 		put := func(text string) {
 			if err := s.Put(t.Context(), 1, sha256.Sum256([]byte(text)), []byte(text)); err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
@@ -22,9 +23,7 @@ func TestWaitingNode(t *testing.T) {
 	cfg := config.Default()
 	cfg.DataDir = t.TempDir()
 	_, stop, err := WaitSource{Context: t.Context(), Config: cfg, Log: slog.New(slog.DiscardHandler)}.listen()
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	defer stop()
 	a := adminpbconnect.NewAdminClient(&http.Client{Transport: &http.Transport{
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", cfg.AdminSocket()) },
@@ -41,9 +40,7 @@ func TestWhereKeyLies(t *testing.T) {
 	dir := t.TempDir()
 	ring, key := newRingIn(t, dir)
 	defer ring.Close()
-	if err := (&escrow.Receipt{}).Write(dir); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, (&escrow.Receipt{}).Write(dir))
 	n := &Manager{Ring: ring, Config: &config.Config{DataDir: dir, Key: config.Key{Source: config.SourceFile, File: key}}}
 	if l := n.Describe(); l.Source != config.SourceFile || l.Place != key || !l.Beside {
 		t.Errorf("after a start with the file: %+v", l)
@@ -68,12 +65,8 @@ func TestWhereKeyLies(t *testing.T) {
 func newRingIn(t *testing.T, dir string) (ring *keyring.Ring, key string) {
 	t.Helper()
 	key = filepath.Join(dir, "key")
-	if err := keyring.CreateFileKey(key); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, keyring.CreateFileKey(key))
 	ring, err := keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return ring, key
 }

@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -20,9 +21,7 @@ import (
 // TestArrived: a group without a state yet is not taken for an empty one.
 func TestArrived(t *testing.T) {
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if err := db.Close(); err != nil {
 			t.Error(err)
@@ -34,9 +33,7 @@ func TestArrived(t *testing.T) {
 	arrive := func(g cluster.GroupID) {
 		t.Helper()
 		m, err := s.Open(db, g, h)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if err := s.CheckArrived(); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Errorf("group %s has no state: %v", g, err)
 		}
@@ -81,17 +78,11 @@ func TestDamagedStateIsKept(t *testing.T) {
 	}
 	damage := func() {
 		t.Helper()
-		if err := os.WriteFile(suspectFile(cfg), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, os.WriteFile(suspectFile(cfg), nil, 0o600))
 	}
-	if err := open(several); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, open(several))
 	first := "first" // marks the state that all mail was in
-	if err := os.WriteFile(filepath.Join(cfg.StateDir(), first), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, os.WriteFile(filepath.Join(cfg.StateDir(), first), nil, 0o600))
 	damage()
 	if err := open(alone); err == nil {
 		t.Error("a node without others began anew")
@@ -100,9 +91,7 @@ func TestDamagedStateIsKept(t *testing.T) {
 		t.Errorf("a node without others lost its state: %v", err)
 	}
 	for range 2 {
-		if err := open(several); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, open(several))
 		if _, err := os.Stat(filepath.Join(cfg.DamagedStateDir(), first)); err != nil {
 			t.Errorf("the state is not kept: %v", err)
 		}

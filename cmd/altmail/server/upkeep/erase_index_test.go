@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
@@ -40,30 +41,20 @@ func TestRotateIndex(t *testing.T) {
 	ring := newRing(t)
 	defer ring.Close()
 	keys, err := keyring.NewAccount(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	mail, files := oneLetter{keys}, filepath.Join(dir, "search")
 	open := func() *search.Index {
 		x, err := search.Open(cryptfs.New(vfs.Default, ring.Files()), files, search.Options{Text: 1})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return x
 	}
 	x := open()
-	if err := x.Want(1); err != nil {
-		t.Fatal(err)
-	}
-	if err := search.NewIndexer(x, mail, search.IndexerOptions{Batch: 1, Sweep: 1}).Round(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, x.Want(1))
+	testkit.NoError(t, search.NewIndexer(x, mail, search.IndexerOptions{Batch: 1, Sweep: 1}).Round(t.Context()))
 	find := func() {
 		t.Helper()
 		q, err := x.Search(t.Context(), 1, keys, []byte("T: HE"), false)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		verdicts, err := q.Match(t.Context(), []mailstore.ContentID{{1}}, nil)
 		if err != nil || verdicts[0] != search.Present {
 			t.Fatalf("got the verdicts %v: %v", verdicts, err)
@@ -72,9 +63,7 @@ func TestRotateIndex(t *testing.T) {
 	find()
 	for round := range 5 {
 		rewrite := func(ctx context.Context) error { return renewIndex(ctx, ring, x) }
-		if err := rotateFiles(t.Context(), ring, time.Now(), []rewritten{{files, rewrite}}); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, rotateFiles(t.Context(), ring, time.Now(), []rewritten{{files, rewrite}}))
 		current, _ := ring.FileKey()
 		used, err := cryptfs.EpochsInUse(vfs.Default, files)
 		if err != nil || len(used) != 1 || used[uint32(current)] != 1 {
@@ -87,13 +76,9 @@ func TestRotateIndex(t *testing.T) {
 			find() // with the index already open
 			continue
 		}
-		if err := x.Close(); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, x.Close())
 		x = open()
 	}
 	find()
-	if err := x.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, x.Close())
 }

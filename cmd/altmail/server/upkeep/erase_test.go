@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
@@ -32,21 +33,15 @@ func TestRotate(t *testing.T) {
 	states := filepath.Join(dir, "state")
 	open := func() (*machine.DB, *directory.Machine) {
 		db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), states, machine.Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		d, err := directory.Open(db)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		return db, d
 	}
 	db, d := open()
 	put := func(i uint64) {
 		b, err := command.Encode(&pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(i)}}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		if _, err := d.Apply([]cluster.Entry{{Index: i, Term: 1, Kind: cluster.KindCommand, Time: i, Op: cluster.OpID{byte(i)}, Command: b}}); err != nil {
 			t.Fatal(err)
 		}
@@ -54,13 +49,9 @@ func TestRotate(t *testing.T) {
 	oldest := keyring.Epoch(1)
 	for i := uint64(1); i <= 6; i++ {
 		put(i)
-		if err := rotateAll(t, ring, []rewritten{{states, db.Compact}}, func() (keyring.Epoch, error) { return oldest, nil }); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, rotateAll(t, ring, []rewritten{{states, db.Compact}}, func() (keyring.Epoch, error) { return oldest, nil }))
 		used, err := cryptfs.EpochsInUse(vfs.Default, states)
-		if err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, err)
 		for e := range used {
 			if !slices.Contains(ring.FileKeyEpochs(), keyring.Epoch(e)) {
 				t.Fatalf("round %d: a file uses key %d, which is destroyed", i, e)
@@ -83,28 +74,20 @@ func TestRotate(t *testing.T) {
 	if err := rotateAll(t, ring, []rewritten{{states, db.Compact}}, func() (keyring.Epoch, error) { return 0, failed }); !errors.Is(err, failed) {
 		t.Errorf("an error is lost: %v", err)
 	}
-	if err := errors.Join(d.Close(), db.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(d.Close(), db.Close()))
 	db, d = open()
 	r := d.Read()
 	groups, err := r.Groups()
-	if err := errors.Join(err, r.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(err, r.Close()))
 	if len(groups) != 6 {
 		t.Errorf("%d groups after a restart, not 6", len(groups))
 	}
 	for i := uint64(7); i <= 8; i++ {
 		put(i)
-		if err := rotateAll(t, ring, []rewritten{{states, db.Compact}}, func() (keyring.Epoch, error) { return 6, nil }); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, rotateAll(t, ring, []rewritten{{states, db.Compact}}, func() (keyring.Epoch, error) { return 6, nil }))
 	}
 	names, err := vfs.Default.List(states)
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	tables := 0
 	for _, n := range names {
 		if !strings.HasSuffix(n, ".sst") {
@@ -121,9 +104,7 @@ func TestRotate(t *testing.T) {
 	if tables == 0 {
 		t.Error("no table: the test proves nothing")
 	}
-	if err := errors.Join(d.Close(), db.Close()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, errors.Join(d.Close(), db.Close()))
 }
 
 // rotateAll is one round of both chores.
@@ -140,9 +121,7 @@ func TestChoreClockWasAhead(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		r := &Runner{Ring: ring, Now: time.Now}
 		var wg sync.WaitGroup
-		if err := putTime(ring, journalFact, r.Now().AddDate(1, 0, 0)); err != nil {
-			t.Fatal(err)
-		}
+		testkit.NoError(t, putTime(ring, journalFact, r.Now().AddDate(1, 0, 0)))
 		done := 0
 		wg.Go(func() {
 			step := r.scheduleTask(journalFact, func() time.Duration { return time.Hour }, func(context.Context) error { done++; return nil })
@@ -161,8 +140,6 @@ func TestChoreClockWasAhead(t *testing.T) {
 func newRing(t *testing.T) *keyring.Ring {
 	t.Helper()
 	ring, err := keyring.Create(filepath.Join(t.TempDir(), "keyring"), keyring.KeySource{1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
 	return ring
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
@@ -21,19 +22,13 @@ import (
 func TestVerifyLater(t *testing.T) {
 	var fatal error
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{Fatal: func(err error) { fatal = err }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, []byte("a stray row of group 1"), pebble.NoSync); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, []byte("a stray row of group 1"), pebble.NoSync))
 	err = (&Runner{DB: db}).VerifyState(t.Context())
 	if err == nil || !machine.IsDamage(fatal) {
 		t.Errorf("Fatal got %v, want damage", fatal)
 	}
-	if err := db.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, db.Close())
 }
 
 // A failed read is not damage, and a restart would only meet it again.
@@ -46,20 +41,14 @@ func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
 		return nil
 	}))
 	db, err := machine.Open(fs, "state", machine.Options{Fatal: func(err error) { t.Errorf("Fatal: %v", err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), machine.Pebble(db).Flush()); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, err)
+	testkit.NoError(t, errors.Join(machine.Pebble(db).Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), machine.Pebble(db).Flush()))
 	failing.Store(true)
 	err = (&Runner{DB: db}).VerifyState(t.Context())
 	if !errors.Is(err, errorfs.ErrInjected) {
 		t.Errorf("got %v", err)
 	}
-	if err := db.Close(); err != nil {
-		t.Fatal(err)
-	}
+	testkit.NoError(t, db.Close())
 }
 
 // The weekly scrub continues after a stop and after a crash, and passes a group that fails.
@@ -101,9 +90,7 @@ func TestResumeScrub(t *testing.T) {
 				t.Fatalf("%+v: verified %q: %v", run, got, err)
 			}
 			if run.event == "crash" {
-				if err := ring.Put(positionFact, onDisk); err != nil {
-					t.Fatal(err)
-				}
+				testkit.NoError(t, ring.Put(positionFact, onDisk))
 			}
 		}
 	})

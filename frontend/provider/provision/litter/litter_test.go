@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provider/provision/litter"
 	"altmail.se/altmail/mailstore"
@@ -26,21 +27,14 @@ type user struct {
 func newUser(t *testing.T) user {
 	stack := storetest.New(t)
 	u := user{t, stack, stack.Account("anna@example.org", "pw")}
-	u.check(stack.Commit.SetUndeleteTime(t.Context(), u.account, new(300*24*time.Hour)))
+	testkit.NoError(t, stack.Commit.SetUndeleteTime(t.Context(), u.account, new(300*24*time.Hour)))
 	return u
-}
-
-func (u user) check(err error) {
-	u.Helper()
-	if err != nil {
-		u.Fatal(err)
-	}
 }
 
 func (u user) findMailbox(name string) mailstore.MailboxID {
 	u.Helper()
 	box, err := u.account.Mailbox(name)
-	u.check(err)
+	testkit.NoError(u, err)
 	return box.ID
 }
 
@@ -56,10 +50,10 @@ func compose(id, subject, body string) string {
 func (u user) upload(box, name, text string, flags mailstore.Flags) {
 	u.Helper()
 	m, err := ingest.Message([]byte(text))
-	u.check(err)
+	testkit.NoError(u, err)
 	placed := commit.AppendMessage{Message: m, Placement: commit.Placement{Flags: flags, Keywords: []string{name}}}
 	_, err = u.stack.Commit.Append(u.Context(), u.account, u.findMailbox(box), []commit.AppendMessage{placed}, 0)
-	u.check(err)
+	testkit.NoError(u, err)
 	u.stack.Advance(time.Second)
 }
 
@@ -68,7 +62,7 @@ func (u user) list(box string) (names []string, uids []mailstore.UID) {
 	view := u.account.Read()
 	defer view.Close()
 	everything := mailstore.UIDSet{{First: 1, Last: math.MaxUint32}}
-	u.check(view.Messages(u.findMailbox(box), everything, func(m *mailstore.Message) error {
+	testkit.NoError(u, view.Messages(u.findMailbox(box), everything, func(m *mailstore.Message) error {
 		names = append(names, m.Keywords[0])
 		uids = append(uids, m.UID)
 		return nil
@@ -88,14 +82,14 @@ func (u user) findUIDs(box string, wanted ...string) (set mailstore.UIDSet) {
 
 func (u user) expunge(box string, names ...string) {
 	u.Helper()
-	u.check(u.stack.Commit.Remove(u.Context(), u.account, u.findMailbox(box), u.findUIDs(box, names...)))
+	testkit.NoError(u, u.stack.Commit.Remove(u.Context(), u.account, u.findMailbox(box), u.findUIDs(box, names...)))
 }
 
 func (u user) moveToTrash(box, name string) {
 	u.Helper()
 	from, to := u.findMailbox(box), u.findMailbox("Trash")
 	_, err := u.stack.Commit.Copy(u.Context(), u.account, from, u.findUIDs(box, name), to, true)
-	u.check(err)
+	testkit.NoError(u, err)
 }
 
 // saveVersions saves the drafts v1 to v3, and passes each former one to remove.
@@ -114,11 +108,11 @@ func (u user) expungeDraft(name string) { u.expunge("Drafts", name) }
 func (u user) undelete(mailbox string, wantLitter int, want string) {
 	u.Helper()
 	selected, err := u.stack.Commit.SelectDeletions(u.Context(), u.account, 0, mailbox)
-	u.check(err)
+	testkit.NoError(u, err)
 	removed, err := litter.Remove(u.Context(), u.account, selected)
-	u.check(err)
+	testkit.NoError(u, err)
 	_, err = u.stack.Commit.Undelete(u.Context(), u.account, selected)
-	u.check(err)
+	testkit.NoError(u, err)
 	var all []string
 	for _, box := range []string{"INBOX", "Archive", "Drafts", "Sent", "Trash"} {
 		names, _ := u.list(box)
@@ -167,7 +161,7 @@ func TestDrafts(t *testing.T) {
 		},
 		"folder deleted": func(u user, makeID func(int) string) {
 			u.saveVersions(makeID, u.expungeDraft)
-			u.check(u.stack.Commit.Delete(u.Context(), u.account, "Drafts"))
+			testkit.NoError(t, u.stack.Commit.Delete(u.Context(), u.account, "Drafts"))
 			u.undelete("Drafts", 2, "Drafts/v3")
 		},
 		"the later version discarded first": func(u user, makeID func(int) string) {
@@ -221,10 +215,10 @@ func TestReplaceCommand(t *testing.T) {
 	u := newUser(t)
 	u.upload("Drafts", "v1", compose("1", "one", "1"), mailstore.FlagDraft)
 	m, err := ingest.Message([]byte(compose("2", "two", "2")))
-	u.check(err)
+	testkit.NoError(t, err)
 	next := []commit.AppendMessage{{Message: m, Placement: commit.Placement{Keywords: []string{"v2"}}}}
 	_, err = u.stack.Commit.Append(u.Context(), u.account, u.findMailbox("Drafts"), next, 1)
-	u.check(err)
+	testkit.NoError(t, err)
 	u.undelete("Drafts", 1, "Drafts/v2")
 }
 
@@ -271,10 +265,10 @@ func TestMailToOneself(t *testing.T) {
 	text := compose("1", "note", "milk")
 	const trace = "Received: by example.org\r\n"
 	m, err := ingest.Message([]byte(text))
-	u.check(err)
+	testkit.NoError(t, err)
 	to := commit.Recipient{Account: u.account.ID(), Prefix: []byte(trace)}
 	to.Keywords = []string{"received"}
-	u.check(u.stack.Commit.Deliver(u.Context(), commit.NewOp(), &m, []commit.Recipient{to})[0])
+	testkit.NoError(t, u.stack.Commit.Deliver(u.Context(), commit.NewOp(), &m, []commit.Recipient{to})[0])
 	u.upload("Sent", "sent", text, 0)
 	u.expunge("INBOX", "received")
 	u.undelete("", 0, "INBOX/received Sent/sent")
@@ -289,7 +283,7 @@ func TestLockedAccount(t *testing.T) {
 	u.saveVersions(idSchemes["one id"], u.expungeDraft)
 	u.upload("INBOX", "a", compose("1", "news", "a"), 0)
 	_, _, err := u.stack.Commit.LockAccount(u.Context(), u.account.ID(), []byte("pw"))
-	u.check(err)
+	testkit.NoError(t, err)
 	u.account = u.stack.Open(u.account.ID())
 	u.upload("Archive", "a", compose("1", "news", "a"), 0)
 	u.expunge("INBOX", "a")

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
@@ -24,22 +24,15 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 var attachment = regexp.MustCompile(`(?s)\.xml\.gz"\r\n\r\n(.*)--=_report--`)
 
 // unpacked returns a report mail with its attachment as text.
 func unpacked(t *testing.T, m []byte) string {
 	at := attachment.FindSubmatchIndex(m)
 	z, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, bytes.NewReader(m[at[2]:at[3]])))
-	must(t, err)
+	testkit.NoError(t, err)
 	text, err := io.ReadAll(z)
-	must(t, err)
+	testkit.NoError(t, err)
 	return string(m[:at[2]]) + string(text) + "\r\n" + string(m[at[3]:])
 }
 
@@ -47,7 +40,7 @@ func TestOneReportFromAllNodes(t *testing.T) {
 	server := dnstest.Start(t, `_dmarc.example.net TXT "v=DMARC1; p=reject; aspf=s; rua=mailto:r@example.net,mailto:victim@no.example,mailto:r@yes.example"
 		example.net._report._dmarc.yes.example TXT "v=DMARC1"`)
 	resolver, err := dns.New(server.Addr)
-	must(t, err)
+	testkit.NoError(t, err)
 	stack, now := storetest.New(t), time.Date(2026, 3, 2, 12, 5, 0, 0, time.UTC)
 	store := domaintable.Store{Lookup: stack.Lookup, Commit: stack.Commit, Ring: stack.Ring}
 	ops, queued := map[cluster.OpID]bool{}, map[string][]byte{}
@@ -78,13 +71,13 @@ func TestOneReportFromAllNodes(t *testing.T) {
 	a.Observe(good, mailauth.Deliver)
 	b.Observe(good, mailauth.Deliver)
 	b.Observe(forged, mailauth.Quarantine)
-	must(t, a.Step(t.Context()))
-	must(t, b.Flush(t.Context()))
+	testkit.NoError(t, a.Step(t.Context()))
+	testkit.NoError(t, b.Flush(t.Context()))
 	table := domaintable.New[json.RawMessage](store, "dmarcrpt")
 	i, err := table.Of("example.net")
-	must(t, err)
+	testkit.NoError(t, err)
 	state, err := table.Read(i)
-	must(t, err)
+	testkit.NoError(t, err)
 
 	// A DNS failure at one destination delays only that destination.
 	now = now.Add(14 * time.Hour)
@@ -93,15 +86,15 @@ func TestOneReportFromAllNodes(t *testing.T) {
 		t.Fatalf("%d reports, %v", len(queued), err)
 	}
 	server.Fail("yes.example", false)
-	must(t, b.Step(t.Context()))
+	testkit.NoError(t, b.Step(t.Context()))
 	if len(ops) != 2 || len(queued) != 2 || queued["r@yes.example"] == nil {
 		t.Fatalf("%d reports to %d addresses", len(ops), len(queued))
 	}
 	for name, got := range map[string]string{"testdata/report.txt": unpacked(t, queued["r@example.net"]), "testdata/shard.json": string(state)} {
-		goldentest.Check(t, name, got)
+		testkit.CheckGolden(t, name, got)
 	}
 	clear(queued)
-	if must(t, a.Step(t.Context())); len(queued) != 0 {
+	if testkit.NoError(t, a.Step(t.Context())); len(queued) != 0 {
 		t.Error("the day was reported again")
 	}
 }
@@ -123,7 +116,7 @@ func TestFullReportFitsAShard(t *testing.T) {
 			one.DKIMAligned, one.NullSender, one.Unsure, one.Requested = false, true, true, mailauth.Quarantine
 		}
 		encoded, err := json.Marshal(rows)
-		must(t, err)
+		testkit.NoError(t, err)
 		if counts[0] == 0 || counts[1] < 2*counts[0] || len(encoded) > reportBytes || reportBytes > domaintable.MaxBytes-1024 {
 			t.Errorf("%d passes and %d rows in %d bytes", counts[0], counts[1], len(encoded))
 		}

@@ -22,8 +22,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/goldentest"
 	"altmail.se/altmail/cluster/host/job"
+	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/report"
@@ -84,17 +84,10 @@ func (w *world) after(hours time.Duration, nodes ...*Reporter) uint64 {
 	w.now = w.now.Add(hours * time.Hour)
 	before, _ := w.Solo(cluster.Directory).Counts()
 	for _, r := range nodes {
-		w.must(r.Step(w.t.Context()))
+		testkit.NoError(w.t, r.Step(w.t.Context()))
 	}
 	after, _ := w.Solo(cluster.Directory).Counts()
 	return after - before
-}
-
-func (w *world) must(err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
 }
 
 var attachment = regexp.MustCompile(`(?s)(\.json\.gz"\r\n\r\n)(.*)(--=_report--)`)
@@ -110,9 +103,9 @@ func (w *world) only() string {
 	}
 	at := attachment.FindSubmatchIndex(m)
 	z, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, bytes.NewReader(m[at[4]:at[5]])))
-	w.must(err)
+	testkit.NoError(w.t, err)
 	text, err := io.ReadAll(z)
-	w.must(err)
+	testkit.NoError(w.t, err)
 	return string(m[:at[4]]) + string(text) + string(m[at[5]:])
 }
 
@@ -137,12 +130,12 @@ func TestOneReportFromAllNodes(t *testing.T) {
 	b.Observe(bad)
 	b.Observe(smtpclient.TLSSession{Domain: "example.net", PolicyType: "tlsa", PolicyStrings: []string{"3 1 1 00ff"}})
 	late.Observe(good)
-	w.must(b.Flush(t.Context()))
+	testkit.NoError(t, b.Flush(t.Context()))
 
 	table := domaintable.New[json.RawMessage](a.cfg.Store, "tlsrpt")
 	i, _ := table.Of("example.net")
 	state, err := table.Read(i)
-	w.must(err)
+	testkit.NoError(t, err)
 
 	if n := w.after(11, a, b); n != 0 || len(w.queued) != 0 {
 		t.Fatalf("%d log entries and %d reports before 02:00", n, len(w.queued))
@@ -158,7 +151,7 @@ func TestOneReportFromAllNodes(t *testing.T) {
 		t.Errorf("the next leader wrote %d log entries, want 1", n)
 	}
 	for name, got := range map[string]string{"testdata/report.txt": w.only(), "testdata/shard.json": string(state)} {
-		goldentest.Check(t, name, got)
+		testkit.CheckGolden(t, name, got)
 	}
 	clear(w.queued)
 	if n := w.after(1, late, next, a) + w.after(24, next); n != 0 || len(w.queued) != 0 {

@@ -1,5 +1,4 @@
-// Package waittest lets tests wait for a condition that no channel reports.
-package waittest
+package testkit
 
 import (
 	"testing"
@@ -20,8 +19,9 @@ func Poll(limit, pause time.Duration, isMet func() bool) bool {
 	return true
 }
 
-// Until polls a condition that is cheap to check, and ends the test unless it is met within the limit.
-func Until(t testing.TB, limit time.Duration, what string, isMet func() bool) {
+// WaitUntil polls a condition that is cheap to check, and ends the test unless it is met within the
+// limit.
+func WaitUntil(t testing.TB, limit time.Duration, what string, isMet func() bool) {
 	t.Helper()
 	if !Poll(limit, time.Millisecond, isMet) {
 		t.Fatalf("timed out after %s: %s", limit, what)
