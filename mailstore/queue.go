@@ -116,10 +116,10 @@ type Schedule struct {
 	Done    bool       // no recipient is pending
 	// Attempts counts the attempts and is the number of the last one.
 	Attempts uint32
-	// Sending is true until the last attempt has a result, and Claimed if that attempt
+	// Sending is true until the last attempt has a result, and HasPermit if that attempt
 	// may send the final dot.
-	Sending, Claimed bool
-	Lost             uint32 // consecutive attempts without a result, before the last one
+	Sending, HasPermit bool
+	Lost               uint32 // consecutive attempts without a result, before the last one
 }
 
 // Since returns the start of the entry's lifetime and of its retry schedule.

@@ -34,7 +34,7 @@ var outboundRounds = flag.Int("outbound.rounds", 3, "rounds of TestOutbound, eac
 
 const (
 	replyTimeout = 4 * time.Second
-	claimLife    = replyTimeout * 3 / 2
+	permitLife   = replyTimeout * 3 / 2
 )
 
 // TestOutbound kills, stops and isolates nodes while mail leaves, and checks the
@@ -49,16 +49,16 @@ func TestOutbound(t *testing.T) {
 	}
 }
 
-// TestOutboundSabotage shows that the rules catch a node that ignores a failed claim.
+// TestOutboundSabotage shows that the rules catch a node that ignores a failed permit.
 func TestOutboundSabotage(t *testing.T) {
 	if !*patient {
 		t.Skip("takes long: -patient; see .ci/long seeded")
 	}
-	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "unclaimed_dot")
+	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "dot_without_permit")
 	testkit.NoError(t, err)
 	_, violations := runOutbound(t, bin, 30)
 	t.Logf("%d violations: %v", len(violations), violations[:min(3, len(violations))])
-	if !slices.ContainsFunc(violations, func(v check.Violation) bool { return v.Rule == "claim" || v.Rule == "silence" }) {
+	if !slices.ContainsFunc(violations, func(v check.Violation) bool { return v.Rule == "permit" || v.Rule == "silence" }) {
 		t.Error("not caught")
 	}
 }
@@ -105,7 +105,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 	f, err := newField(c, rec)
 	testkit.NoError(t, err)
 
-	h := &check.Outbound{ClaimLife: claimLife}
+	h := &check.Outbound{PermitLife: permitLife}
 	var mu sync.Mutex // guards h.Submissions
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -138,7 +138,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 		waitInRound(ctx, randomDuration(rng, 300*time.Millisecond, 900*time.Millisecond))
 		limit := time.Second
 		if round%10 == 9 {
-			limit = claimLife + 2*time.Second // other nodes may take over claimed entries
+			limit = permitLife + 2*time.Second // other nodes may take over entries with a permit
 		}
 		// The limit counts from the fault's start, because choosing the node takes time.
 		rctx, end := context.WithCancel(ctx)

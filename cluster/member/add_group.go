@@ -158,7 +158,7 @@ func (m *Manager) describeForming(ctx context.Context, g cluster.GroupID) (strin
 		return "", err
 	}
 	chosen := census.chooseVoters()
-	if slices.ContainsFunc(census, func(s Standing) bool { return s.Voter != chosen[s.Node] }) || len(servers) > len(nodes) {
+	if slices.ContainsFunc(census, func(s CensusEntry) bool { return s.Voter != chosen[s.Node] }) || len(servers) > len(nodes) {
 		return "the group to update its voters", nil
 	}
 	if want := m.Levels.Level(cluster.Directory); level < want {

@@ -12,10 +12,10 @@ const FarBehind = 5000
 
 // Census describes the nodes of one group. It is the one count of voters behind their choice, leave,
 // evict and the status. Its methods do not change it.
-type Census []Standing
+type Census []CensusEntry
 
-// Standing is what one node is to a group.
-type Standing struct {
+// CensusEntry is what one node is to a group.
+type CensusEntry struct {
 	// Server is its replica in the configuration. Only Node is set if it has none.
 	Server
 	Name, Site string
@@ -57,7 +57,7 @@ func TakeCensus(g cluster.GroupID, servers []Server, nodes []Node, reports map[c
 		n, isListed := findNode(nodes, server.Node)
 		report, runs := reports[server.Node]
 		gr, hosts := report.FindGroup(g)
-		s := Standing{Server: server, Name: n.Name, Site: n.Site, Listed: isListed, Runs: runs, isLost: !runs}
+		s := CensusEntry{Server: server, Name: n.Name, Site: n.Site, Listed: isListed, Runs: runs, isLost: !runs}
 		s.Stays = isListed && !n.Leaving
 		s.Answers = hosts && gr.ServerID == server.ID
 		s.Leads = s.Answers && gr.Leads
@@ -67,7 +67,7 @@ func TakeCensus(g cluster.GroupID, servers []Server, nodes []Node, reports map[c
 		s.Works = s.Stays && s.Complete && keepsUp && !report.IsShortOfSpace() && !slices.Contains(missed, server.Node)
 		c = append(c, s)
 	}
-	slices.SortFunc(c, func(a, b Standing) int { return slices.Compare(a.Node[:], b.Node[:]) })
+	slices.SortFunc(c, func(a, b CensusEntry) int { return slices.Compare(a.Node[:], b.Node[:]) })
 	return c
 }
 
@@ -83,17 +83,17 @@ func hasReplica(servers []Server, id cluster.NodeID) bool {
 }
 
 // FindNode returns the standing of a node, or zero.
-func (c Census) FindNode(id cluster.NodeID) Standing {
+func (c Census) FindNode(id cluster.NodeID) CensusEntry {
 	for _, s := range c {
 		if s.Node == id {
 			return s
 		}
 	}
-	return Standing{}
+	return CensusEntry{}
 }
 
-func (c Census) selectNodes(keep func(Standing) bool) Census {
-	return slices.DeleteFunc(slices.Clone(c), func(s Standing) bool { return !keep(s) })
+func (c Census) selectNodes(keep func(CensusEntry) bool) Census {
+	return slices.DeleteFunc(slices.Clone(c), func(s CensusEntry) bool { return !keep(s) })
 }
 
 // Tally counts the voters of a group. Each number is a part of the one before.
@@ -101,14 +101,14 @@ type Tally struct{ Voters, Answering, Complete, Working int }
 
 // CountVoters counts the voters by their standing.
 func (c Census) CountVoters() Tally {
-	count := func(holds func(Standing) bool) int {
-		return len(c.selectNodes(func(s Standing) bool { return s.Voter && holds(s) }))
+	count := func(holds func(CensusEntry) bool) int {
+		return len(c.selectNodes(func(s CensusEntry) bool { return s.Voter && holds(s) }))
 	}
 	return Tally{
-		Voters:    count(func(Standing) bool { return true }),
-		Answering: count(func(s Standing) bool { return s.Answers }),
-		Complete:  count(func(s Standing) bool { return s.Complete }),
-		Working:   count(func(s Standing) bool { return s.Works }),
+		Voters:    count(func(CensusEntry) bool { return true }),
+		Answering: count(func(s CensusEntry) bool { return s.Answers }),
+		Complete:  count(func(s CensusEntry) bool { return s.Complete }),
+		Working:   count(func(s CensusEntry) bool { return s.Works }),
 	}
 }
 
@@ -123,14 +123,14 @@ func (t Tally) CountSpare() int { return t.Working - t.Majority() }
 
 // HasSites reports whether a node that stays has named its site.
 func (c Census) HasSites() bool {
-	return slices.ContainsFunc(c, func(s Standing) bool { return s.Stays && s.Site != "" })
+	return slices.ContainsFunc(c, func(s CensusEntry) bool { return s.Stays && s.Site != "" })
 }
 
 // ListCriticalSites returns the named sites, sorted, without which the working voters are no majority.
 func (c Census) ListCriticalSites() (sites []string) {
 	majority := c.CountVoters().Majority()
 	for _, s := range c {
-		rest := c.selectNodes(func(other Standing) bool { return other.Site != s.Site })
+		rest := c.selectNodes(func(other CensusEntry) bool { return other.Site != s.Site })
 		if s.Site != "" && s.Voter && s.Answers && rest.CountVoters().Working < majority {
 			sites = append(sites, s.Site)
 		}
@@ -141,13 +141,13 @@ func (c Census) ListCriticalSites() (sites []string) {
 
 // omitNode returns the census just after the removal of a node.
 func (c Census) omitNode(id cluster.NodeID) Census {
-	return c.selectNodes(func(s Standing) bool { return s.Node != id })
+	return c.selectNodes(func(s CensusEntry) bool { return s.Node != id })
 }
 
 // predictWithout returns the census once a node and all that are leaving have gone, and the leader has
 // chosen the voters among the rest.
 func (c Census) predictWithout(id cluster.NodeID) Census {
-	rest := c.omitNode(id).selectNodes(func(s Standing) bool { return s.Stays })
+	rest := c.omitNode(id).selectNodes(func(s CensusEntry) bool { return s.Stays })
 	if !c.CountVoters().HasMajority() {
 		return rest // nobody can be promoted
 	}
@@ -159,10 +159,10 @@ func (c Census) predictWithout(id cluster.NodeID) Census {
 }
 
 // isNewcomer reports whether a node has no vote and cannot get one yet.
-func (s Standing) isNewcomer() bool { return s.Stays && !s.Voter && !s.isReady }
+func (s CensusEntry) isNewcomer() bool { return s.Stays && !s.Voter && !s.isReady }
 
 // assumeCopied returns the census once the newcomers for which ends is true have caught up.
-func (c Census) assumeCopied(ends func(Standing) bool) Census {
+func (c Census) assumeCopied(ends func(CensusEntry) bool) Census {
 	later := slices.Clone(c)
 	for i := range later {
 		if s := &later[i]; s.isNewcomer() && ends(*s) {
@@ -175,7 +175,7 @@ func (c Census) assumeCopied(ends func(Standing) bool) Census {
 
 // IsAwaitedVoter reports whether a node has no vote, but gets one as soon as it has caught up.
 func (c Census) IsAwaitedVoter(id cluster.NodeID) bool {
-	later := c.assumeCopied(func(s Standing) bool { return s.Node == id && s.Runs })
+	later := c.assumeCopied(func(s CensusEntry) bool { return s.Node == id && s.Runs })
 	return !c.FindNode(id).Voter && later.chooseVoters()[id]
 }
 
@@ -192,11 +192,11 @@ func (c Census) listSuccessors(id cluster.NodeID) Census {
 			(len(a.ListCriticalSites()) == 0 && len(b.ListCriticalSites()) > 0)
 	}
 	now := c.predictWithout(id)
-	later := c.assumeCopied(func(Standing) bool { return true }).predictWithout(id)
+	later := c.assumeCopied(func(CensusEntry) bool { return true }).predictWithout(id)
 	if !isSafer(later, now) {
 		return nil
 	}
-	return c.selectNodes(Standing.isNewcomer)
+	return c.selectNodes(CensusEntry.isNewcomer)
 }
 
 // Outlook says which failures a cluster survives.
@@ -217,9 +217,9 @@ func JudgeOutlook(groups []Census) (o Outlook) {
 	}
 	o = Outlook{Spare: MaxVoters, KnowsSites: true}
 	for _, c := range groups {
-		o.Nodes = len(c.selectNodes(func(s Standing) bool { return s.Stays }))
+		o.Nodes = len(c.selectNodes(func(s CensusEntry) bool { return s.Stays }))
 		o.Spare = min(o.Spare, max(c.CountVoters().CountSpare(), 0))
-		if slices.ContainsFunc(c, func(s Standing) bool { return s.Voter && s.Listed && s.Site == "" }) {
+		if slices.ContainsFunc(c, func(s CensusEntry) bool { return s.Voter && s.Listed && s.Site == "" }) {
 			o.KnowsSites = false
 		}
 		o.CriticalSites = append(o.CriticalSites, c.ListCriticalSites()...)

@@ -89,7 +89,7 @@ func (v *groupReview) removeUnlisted(ctx context.Context) (tried bool, err error
 }
 
 // removeReplica removes the replica of a node, unless the newest member store says that it stays.
-func (v *groupReview) removeReplica(ctx context.Context, s Standing) error {
+func (v *groupReview) removeReplica(ctx context.Context, s CensusEntry) error {
 	stays, err := v.m.isStaying(ctx, s.Node)
 	if err != nil || stays {
 		return err
@@ -118,7 +118,7 @@ func (v *groupReview) addNewcomer(ctx context.Context) (tried bool, err error) {
 // moveVote takes one step towards the chosen voters. A successor gets its vote before its predecessor
 // loses one, and the two kinds of step alternate.
 func (v *groupReview) moveVote(ctx context.Context) (tried bool, err error) {
-	awaited := v.census.selectNodes(func(s Standing) bool { return v.chosen[s.Node] && !s.Voter })
+	awaited := v.census.selectNodes(func(s CensusEntry) bool { return v.chosen[s.Node] && !s.Voter })
 	if len(awaited) == 0 || v.census.CountVoters().Voters > len(v.chosen) {
 		if tried, err := v.releaseNode(ctx); tried {
 			return true, err
@@ -135,10 +135,10 @@ func (v *groupReview) moveVote(ctx context.Context) (tried bool, err error) {
 
 // releaseNode removes the replica of a leaving node, or demotes a voter that is not chosen.
 func (v *groupReview) releaseNode(ctx context.Context) (tried bool, err error) {
-	surplus := v.census.selectNodes(func(s Standing) bool {
+	surplus := v.census.selectNodes(func(s CensusEntry) bool {
 		return s.ID != "" && s.Node != v.m.Self && !v.chosen[s.Node] && (s.Voter || !s.Stays)
 	})
-	slices.SortStableFunc(surplus, func(a, b Standing) int { return putFirst(!a.Answers, !b.Answers) })
+	slices.SortStableFunc(surplus, func(a, b CensusEntry) int { return putFirst(!a.Answers, !b.Answers) })
 	for _, s := range surplus {
 		switch {
 		case v.needsNode(ctx, s):
@@ -154,10 +154,10 @@ func (v *groupReview) releaseNode(ctx context.Context) (tried bool, err error) {
 
 // needsNode reports whether it is too early to release a node. Others may have failed or fallen behind
 // since the risk of its leave was judged.
-func (v *groupReview) needsNode(ctx context.Context, s Standing) bool {
+func (v *groupReview) needsNode(ctx context.Context, s CensusEntry) bool {
 	if s.Voter && s.Answers {
 		rest := v.census.omitNode(s.Node).CountVoters()
-		hasSuccessor := slices.ContainsFunc(v.census.listSuccessors(s.Node), func(s Standing) bool { return s.Runs })
+		hasSuccessor := slices.ContainsFunc(v.census.listSuccessors(s.Node), func(s CensusEntry) bool { return s.Runs })
 		if !rest.HasMajority() || (rest.Voters == minVoters-1 && hasSuccessor) {
 			return true
 		}

@@ -41,14 +41,14 @@ func CheckSite(site string) error {
 // chooseVoters returns the nodes that should vote. Without sites, every voter stays, and others are added
 // up to MaxVoters. With sites, the votes are spread over them, and a lost node gives up its vote.
 func (c Census) chooseVoters() map[cluster.NodeID]bool {
-	candidates := c.selectNodes(func(s Standing) bool { return s.Stays && (s.Voter || s.isReady) })
-	slices.SortStableFunc(candidates, func(a, b Standing) int {
+	candidates := c.selectNodes(func(s CensusEntry) bool { return s.Stays && (s.Voter || s.isReady) })
+	slices.SortStableFunc(candidates, func(a, b CensusEntry) int {
 		return cmp.Or(putFirst(a.isPreferred, b.isPreferred), putFirst(a.Leads, b.Leads), putFirst(a.Voter, b.Voter))
 	})
 	count := MaxVoters
 	if c.HasSites() {
-		alive := candidates.selectNodes(func(s Standing) bool { return !s.isLost }).spreadOverSites()
-		candidates = slices.Concat(alive, candidates.selectNodes(func(s Standing) bool { return s.isLost }))
+		alive := candidates.selectNodes(func(s CensusEntry) bool { return !s.isLost }).spreadOverSites()
+		candidates = slices.Concat(alive, candidates.selectNodes(func(s CensusEntry) bool { return s.isLost }))
 		// Four nodes in two sites survive one failure either way. With a lost fifth voter, each change
 		// still reaches both sites.
 		keepsLost := len(alive) == MaxVoters-1 && len(alive.countBySite()) < minVoters
@@ -76,7 +76,7 @@ func putFirst(a, b bool) int {
 }
 
 // nameSite returns the site of a node. One that names none counts as a site of its own.
-func (s Standing) nameSite() string { return cmp.Or(s.Site, "/"+s.Node.String()) }
+func (s CensusEntry) nameSite() string { return cmp.Or(s.Site, "/"+s.Node.String()) }
 
 // spreadOverSites returns the first node of each site, then the second of each, and so on.
 func (c Census) spreadOverSites() Census {
@@ -86,7 +86,7 @@ func (c Census) spreadOverSites() Census {
 		turn[s.Node] = seen[s.nameSite()]
 		seen[s.nameSite()]++
 	}
-	return slices.SortedStableFunc(slices.Values(c), func(a, b Standing) int { return turn[a.Node] - turn[b.Node] })
+	return slices.SortedStableFunc(slices.Values(c), func(a, b CensusEntry) int { return turn[a.Node] - turn[b.Node] })
 }
 
 func (c Census) countBySite() map[string]int {

@@ -261,7 +261,7 @@ func TestChangesReachTwoSitesAfterLossOfThird(t *testing.T) {
 	w, all := newSites(t, "aabbcc")
 	w.silenceNodes(takeoverAfter, all[:2]...)
 	w.checkVoters("without site a")
-	if voters := w.takeCensus(1).selectNodes(func(s Standing) bool { return s.Voter }); len(voters) != 5 || voters.isLopsided() {
+	if voters := w.takeCensus(1).selectNodes(func(s CensusEntry) bool { return s.Voter }); len(voters) != 5 || voters.isLopsided() {
 		t.Errorf("the voters are %v", voters.countBySite())
 	}
 }

@@ -325,7 +325,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 		"A former node that was not compared may have the last copy of some mail, so keep its data.\n"+
 		"Backups need a new grant.\n", c.startCommand())
 	reportNextSteps(e, c.Open, r.Rights)
-	if r.NeedsClaim {
+	if r.HasBucket {
 		fmt.Fprintln(e.stderr, "Mail in the bucket can be read, but nothing is offloaded or erased there, "+
 			"because the former cluster may still use it.\n"+
 			"Once no former node can run again: altmail bucket claim")
@@ -351,7 +351,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 		"messages":            sum.Messages,
 		"lost":                sum.Lost,
 		"logins_open":         c.Open,
-		"needs_claim":         r.NeedsClaim,
+		"needs_claim":         r.HasBucket,
 		"access":              r.Rights.List,
 		"unreadable_accounts": r.Unreadable,
 	}, err)

@@ -103,7 +103,7 @@ func (o *outside) restoreOneNode() *demo.Node {
 	return n
 }
 
-// raceForAliases lets both users claim each of many aliases at two nodes at once.
+// raceForAliases lets both users ask for each of many aliases at two nodes at once.
 func (c *customers) raceForAliases(nodes ...*demo.Node) {
 	users, won := []*customer.Customer{c.plain, c.locked}, map[string]int{}
 	for round := range 30 {

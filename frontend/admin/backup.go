@@ -19,8 +19,8 @@ import (
 func (s *Server) GrantBackup(ctx context.Context, r *adminpb.GrantBackupRequest) (*adminpb.GrantBackupResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	g := grant.Grant{Name: r.Name, Key: r.Key, Recipients: r.Recipients, Created: time.Now().UnixMilli()}
-	if err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Add(l, g) }); err != nil {
+	g := grant.BackupGrant{Name: r.Name, Key: r.Key, Recipients: r.Recipients, Created: time.Now().UnixMilli()}
+	if err := s.changeGrants(ctx, func(l []grant.BackupGrant) ([]grant.BackupGrant, error) { return grant.Add(l, g) }); err != nil {
 		return nil, err
 	}
 	nodes, err := s.c.Members.Store.Nodes()
@@ -43,7 +43,7 @@ func (s *Server) GrantBackup(ctx context.Context, r *adminpb.GrantBackupRequest)
 func (s *Server) RevokeBackup(ctx context.Context, r *adminpb.RevokeBackupRequest) (*adminpb.RevokeBackupResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Remove(l, r.Name) })
+	err := s.changeGrants(ctx, func(l []grant.BackupGrant) ([]grant.BackupGrant, error) { return grant.Remove(l, r.Name) })
 	if err != nil {
 		return nil, err
 	}
@@ -51,8 +51,8 @@ func (s *Server) RevokeBackup(ctx context.Context, r *adminpb.RevokeBackupReques
 	return &adminpb.RevokeBackupResponse{}, nil
 }
 
-func (s *Server) changeGrants(ctx context.Context, change func([]grant.Grant) ([]grant.Grant, error)) error {
-	err := commit.ChangeRecord(ctx, s.c.Commit, grant.Record, func(list *[]grant.Grant) (err error) {
+func (s *Server) changeGrants(ctx context.Context, change func([]grant.BackupGrant) ([]grant.BackupGrant, error)) error {
+	err := commit.ChangeRecord(ctx, s.c.Commit, grant.Record, func(list *[]grant.BackupGrant) (err error) {
 		*list, err = change(*list)
 		return err
 	})
@@ -80,7 +80,7 @@ func (s *Server) ListBackupGrants(
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	list, err := lookup.ReadRecord[[]grant.Grant](s.c.Lookup, grant.Record)
+	list, err := lookup.ReadRecord[[]grant.BackupGrant](s.c.Lookup, grant.Record)
 	if err != nil {
 		return nil, err
 	}

@@ -71,7 +71,7 @@ func (s *Server) changeBucket(
 // ClaimBucket declares that no other copy of the cluster uses the bucket. Only one history may own
 // a prefix (O6).
 func (s *Server) ClaimBucket(ctx context.Context, _ *adminpb.ClaimBucketRequest) (*adminpb.Bucket, error) {
-	return s.answerBucket(ctx, s.c.Offload.Claim)
+	return s.answerBucket(ctx, s.c.Offload.TakeOwnership)
 }
 
 // DetachBucket begins to bring all bodies back to the nodes.

@@ -33,6 +33,6 @@ func (s *Server) RemoveGroupAddress(ctx context.Context, r *adminpb.RemoveAddres
 	return &adminpb.RemoveAddressResponse{}, s.c.Provision.Addresses.RemoveGroup(ctx, r.Address)
 }
 
-func convertGroupAddress(g provision.Group) *adminpb.GroupAddress {
+func convertGroupAddress(g provision.GroupAddress) *adminpb.GroupAddress {
 	return &adminpb.GroupAddress{Address: g.Address, Members: g.Members, Inactive: g.Inactive, MembersSend: g.MembersSend}
 }

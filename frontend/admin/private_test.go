@@ -27,8 +27,8 @@ func newPrivateRemote(t *testing.T) (*remote, string) {
 	anna := r.AddAccount("anna@example.org", "secret")
 	r.AddAccount("bo@example.org", "secret")
 	err := errors.Join(
-		p.Addresses.ClaimAlias(ctx, anna, "shop@example.org", "shoes"), p.Addresses.SetOwnForward(ctx, anna, "shop@example.org", []string{"x@far.example"}),
-		p.Addresses.ClaimAlias(ctx, anna, "former@example.org", ""), p.Addresses.ReleaseAlias(ctx, anna, "former@example.org"))
+		p.Addresses.AddPrivateAlias(ctx, anna, "shop@example.org", "shoes"), p.Addresses.SetOwnForward(ctx, anna, "shop@example.org", []string{"x@far.example"}),
+		p.Addresses.AddPrivateAlias(ctx, anna, "former@example.org", ""), p.Addresses.ReleaseAlias(ctx, anna, "former@example.org"))
 	testkit.NoError(t, err)
 	return r, r.addToken(0, token.Scopes...)
 }
@@ -67,7 +67,7 @@ func TestTokenCannotResolvePrivateAlias(t *testing.T) {
 }
 
 // A token cannot find the owner by offering an alias, or its look-alike, to each account.
-func TestTokenCannotClaimPrivateAlias(t *testing.T) {
+func TestTokenCannotTakePrivateAlias(t *testing.T) {
 	r, secret := newPrivateRemote(t)
 	for _, name := range []string{"shop", "sh0p", "former", "f0rmer"} {
 		for _, account := range []string{"anna", "bo"} {

@@ -25,7 +25,7 @@ func newBusyKit(t *testing.T) *kit {
 	return k
 }
 
-// reportOtherAccounts lets the scheduler see so many small changes of others that they claim the node.
+// reportOtherAccounts lets the scheduler see so many small changes of others that they have priority.
 func (k *kit) reportOtherAccounts() {
 	for id := range mailstore.AccountID(30) {
 		k.srv.conns.Fair.RecordChange(&mailstore.Event{Account: 1000 + id})
@@ -85,7 +85,7 @@ func TestAllChangesWaitForTheLog(t *testing.T) {
 }
 
 // crowdLog reports large changes of Alice and small ones of others, until a session is delayed or ctx
-// ends. One report would not do, because its claim can end before a slow machine has read a command.
+// ends. One report would not do, because its priority can end before a slow machine has read a command.
 func (k *kit) crowdLog(ctx context.Context) {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()

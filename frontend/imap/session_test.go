@@ -424,7 +424,7 @@ type testThrottle struct {
 	results []string
 }
 
-func (th *testThrottle) Try(_ context.Context, _ net.Addr, c sasl.Claim, check auth.Check) error {
+func (th *testThrottle) Try(_ context.Context, _ net.Addr, c sasl.Credentials, check auth.Check) error {
 	if th.refuse {
 		return auth.ErrThrottled
 	}

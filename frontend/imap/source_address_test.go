@@ -41,7 +41,7 @@ type places struct {
 	asked []string
 }
 
-func (p *places) Try(_ context.Context, remote net.Addr, _ sasl.Claim, check auth.Check) error {
+func (p *places) Try(_ context.Context, remote net.Addr, _ sasl.Credentials, check auth.Check) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.asked = append(p.asked, remote.String())

@@ -53,7 +53,7 @@ func (k *kit) Scram(context.Context, string) (*passwd.Verifier, sasl.Lock, sasl.
 	return nil, nil, sasl.Identity{}, sasl.ErrCredentials
 }
 
-func (k *kit) Try(_ context.Context, _ net.Addr, c sasl.Claim, check auth.Check) error {
+func (k *kit) Try(_ context.Context, _ net.Addr, c sasl.Credentials, check auth.Check) error {
 	if c.User == "guesser" {
 		return auth.ErrThrottled
 	}

@@ -31,7 +31,7 @@ const (
 // attempt is one try of an entry: Begin, one transaction, Finish.
 type attempt struct {
 	r       *Runner
-	cfg     *Config // the client, the claim and the lease must agree on ReplyTimeout
+	cfg     *Config // the client, the permit and the lease must agree on ReplyTimeout
 	item    *item
 	key     key
 	account mailstore.AccountID
@@ -41,11 +41,11 @@ type attempt struct {
 	skipped *smtpclient.Result
 	hop     *nextHop
 
-	number  uint32
-	claimed atomic.Bool
-	entry   *lookup.Entry
-	pending []int     // indexes of the recipients of this attempt
-	since   time.Time // the start of the entry's lifetime, by this node's clock
+	number    uint32
+	hasPermit atomic.Bool
+	entry     *lookup.Entry
+	pending   []int     // indexes of the recipients of this attempt
+	since     time.Time // the start of the entry's lifetime, by this node's clock
 }
 
 func (a *attempt) run(ctx context.Context) {
@@ -126,7 +126,7 @@ func (a *attempt) releaseSlots() {
 	}
 }
 
-// keepAlive renews the attempt until it has a claim or stop is called. Timeouts and large
+// keepAlive renews the attempt until it has a permit or stop is called. Timeouts and large
 // messages can take many times the lease, and other nodes would count that as a crash.
 func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 	r, lease := a.r, a.cfg.leaseDuration()
@@ -154,7 +154,7 @@ func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 	}
 }
 
-// leaseDuration returns how long an attempt without a claim keeps other attempts away.
+// leaseDuration returns how long an attempt without a permit keeps other attempts away.
 func (c *Config) leaseDuration() time.Duration { return c.ReplyTimeout / 10 }
 
 // commitBegin commits the start of the attempt, and only then reads the entry.
@@ -298,17 +298,17 @@ func (a *attempt) sendRemote(ctx context.Context) smtpclient.Outcome {
 func (a *attempt) newClientMessage(body *lookup.Body) *smtpclient.Message {
 	e := a.entry
 	m := &smtpclient.Message{
-		From:        e.From,
-		Size:        body.Size(),
-		EightBit:    e.EightBit,
-		UTF8:        e.UTF8,
-		RequireTLS:  e.RequireTLS,
-		TLSOptional: e.TLSOptional || a.hop.route.TLSOptional,
-		Ret:         e.Ret,
-		EnvID:       e.EnvID,
-		Attempt:     a.number,
-		FirstTry:    a.number == 1,
-		Claim:       a.commitClaim,
+		From:          e.From,
+		Size:          body.Size(),
+		EightBit:      e.EightBit,
+		UTF8:          e.UTF8,
+		RequireTLS:    e.RequireTLS,
+		TLSOptional:   e.TLSOptional || a.hop.route.TLSOptional,
+		Ret:           e.Ret,
+		EnvID:         e.EnvID,
+		Attempt:       a.number,
+		FirstTry:      a.number == 1,
+		RequestPermit: a.commitPermit,
 		Open: func() (io.ReadCloser, error) {
 			return io.NopCloser(io.NewSectionReader(body, 0, body.Size())), nil
 		},
@@ -320,12 +320,12 @@ func (a *attempt) newClientMessage(body *lookup.Body) *smtpclient.Message {
 	return m
 }
 
-func (a *attempt) commitClaim(ctx context.Context) error {
+func (a *attempt) commitPermit(ctx context.Context) error {
 	r := a.r
-	if err := r.config().Commit.Claim(ctx, a.key.group, a.key.id, a.number, a.cfg.ReplyTimeout*3/2); err != nil {
+	if err := r.config().Commit.RequestPermit(ctx, a.key.group, a.key.id, a.number, a.cfg.ReplyTimeout*3/2); err != nil {
 		return err
 	}
-	a.claimed.Store(true)
+	a.hasPermit.Store(true)
 	// The line explains a duplicate after a crash, so it must be written before the dot.
 	r.config().MailLog.Line("mail claimed", a.logID()...)
 	r.config().MailLog.FlushWithin(time.Second)
@@ -445,7 +445,7 @@ func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 			r.Alert(r.results, a.entry.Account, q)
 			return nil
 		case isFinal(err), r.results.Err() != nil:
-			if a.claimed.Load() { // without a claim, nothing was sent
+			if a.hasPermit.Load() { // without a permit, nothing was sent
 				r.config().MailLog.Line("mail result not recorded", a.logID()...)
 			}
 			return err

@@ -94,14 +94,14 @@ type Siblings struct{ Delivered, Pending []string }
 // sendLocal delivers an entry within the cluster. The operation ids derive from the entry,
 // so an attempt that repeats a lost one stores nothing twice.
 func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
-	const failure = "the queued message cannot be read or claimed"
+	const failure = "the queued message cannot be read, or its delivery was not permitted"
 	e := a.entry
 	raw, err := appendMessage(ctx, e, nil)
 	if err != nil {
 		a.r.afterError(a.key, err)
 		return a.passOn(failure)
 	}
-	if err := a.commitClaim(ctx); err != nil {
+	if err := a.commitPermit(ctx); err != nil {
 		a.r.afterError(a.key, err)
 		return a.passOn(failure)
 	}

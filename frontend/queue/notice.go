@@ -129,7 +129,7 @@ func readStart(ctx context.Context, e *lookup.Entry, size int64) ([]byte, error)
 }
 
 // Bounce returns an entry to its sender on the operator's order. host names this node in
-// the notice. It returns mailstore.ErrConflict while an attempt has a claim, and
+// the notice. It returns mailstore.ErrConflict while an attempt has a permit, and
 // lookup.ErrNoEntry if the entry is finished.
 func Bounce(ctx context.Context, w *commit.Writer, host string, p brand.Provider, e *lookup.Entry) (err error) {
 	result := smtpclient.Result{

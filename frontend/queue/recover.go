@@ -126,12 +126,12 @@ func (r *Runner) isOrphan(it *item) bool {
 
 // checkOpenAttempt deals in the background with the open attempt of a due item, and reports
 // whether there is one that needs it. This node's own attempt is abandoned. Another node with a
-// claim may have a receipt, so it gets a turn after the group is known to have a majority.
+// permit may have a receipt, so it gets a turn after the group is known to have a majority.
 func (r *Runner) checkOpenAttempt(ctx context.Context, it *item) bool {
 	own := r.isOrphan(it)
 	number := it.Attempts
-	hasNewClaim := it.Claimed && it.checked != number
-	if !own && !hasNewClaim {
+	hasNewPermit := it.HasPermit && it.checked != number
+	if !own && !hasNewPermit {
 		return false
 	}
 	it.busy = true

@@ -26,7 +26,7 @@ func TestRestartResumesOwnAttempts(t *testing.T) {
 		}
 		n, _, err := w.s.Commit.Begin(t.Context(), w.anna.Group(), e.ID, node, time.Hour)
 		if testkit.NoError(t, err); e.To[0].Address != "begun@example.net" {
-			testkit.NoError(t, w.s.Commit.Claim(t.Context(), w.anna.Group(), e.ID, n, time.Hour))
+			testkit.NoError(t, w.s.Commit.RequestPermit(t.Context(), w.anna.Group(), e.ID, n, time.Hour))
 		}
 	}
 	w.start(1, accepting, nil)
@@ -56,7 +56,7 @@ func TestRepeatedRestartsLeaveEntryToOthers(t *testing.T) {
 	it := &item{Schedule: mailstore.Schedule{Node: r.config().Self, Sending: true}}
 	first := r.turnDelay(it)
 	it.Lost = 1
-	// The others wait one turn, and another before they take over a claim.
+	// The others wait one turn, and another before they take over a permit.
 	if second := r.turnDelay(it); first != 0 || second <= 22*r.turnLength()/10 {
 		t.Errorf("the node waits %v, then %v", first, second)
 	}
@@ -91,14 +91,14 @@ func TestRestartWithoutMajoritySendsNothingTwice(t *testing.T) {
 	testkit.WaitUntil(w, 2*time.Minute, "the erasure of the receipts", func() bool { return len(w.openReceipts(path).Found) == 0 })
 }
 
-// After a long outage the claim has expired, and all nodes start at once.
-func TestReceiptOutlivesItsClaim(t *testing.T) {
+// After a long outage the permit has expired, and all nodes start at once.
+func TestReceiptOutlivesItsPermit(t *testing.T) {
 	w := newWorld(t)
 	w.sendTo(2, "bo@example.net")
 	e, g := w.entries()[0], w.anna.Group()
 	n, _, err := w.s.Commit.Begin(t.Context(), g, e.ID, cluster.NodeID{2}, time.Minute)
 	testkit.NoError(t, err)
-	testkit.NoError(t, w.s.Commit.Claim(t.Context(), g, e.ID, n, time.Minute))
+	testkit.NoError(t, w.s.Commit.RequestPermit(t.Context(), g, e.ID, n, time.Minute))
 	w.s.Advance(2 * time.Hour)
 	w.sendTo(1, "later@example.net")
 	w.start(1, accepting, func(c *Config) { c.ReplyTimeout = time.Hour })

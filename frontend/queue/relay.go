@@ -72,7 +72,7 @@ func (r *Relays) Send(ctx context.Context, route *Route, m smtpclient.Message) s
 		return *failure
 	}
 	m.AllOrNone = true
-	m.Claim = func(context.Context) error { return nil } // no other node has the message
+	m.RequestPermit = func(context.Context) error { return nil } // no other node has the message
 	results := client.Send(ctx, destination, &m).Results
 	result := results[0]
 	for _, other := range results {

@@ -47,8 +47,8 @@ type Config struct {
 	Routes   func() ([]Route, error)
 	OthersUp func() []cluster.NodeID
 
-	// ReplyTimeout is how long Client waits for the reply to the final dot. A claim
-	// lasts 1.5 times as long, an unrenewed attempt without a claim a tenth, and a node
+	// ReplyTimeout is how long Client waits for the reply to the final dot. A permit
+	// lasts 1.5 times as long, an unrenewed attempt without a permit a tenth, and a node
 	// waits a sixtieth for the node that goes first.
 	ReplyTimeout time.Duration
 	// Retry lists the waits between attempts. The last one repeats, with jitter.

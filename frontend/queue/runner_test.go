@@ -76,7 +76,7 @@ func (c client) Send(ctx context.Context, _ *smtpclient.Destination, m *smtpclie
 			if got, err = io.ReadAll(r); string(got) != text {
 				c.w.Errorf("the message is %q, %v", got, err)
 			}
-			err = errors.Join(err, r.Close(), m.Claim(ctx))
+			err = errors.Join(err, r.Close(), m.RequestPermit(ctx))
 		}
 		if err != nil {
 			return answer(m, smtpclient.Deferred, "4.3.0")

@@ -19,7 +19,7 @@ import (
 // Throttle slows down guessing (auth.Throttle).
 type Throttle interface {
 	// Try runs check when the attempt is allowed, and records its result.
-	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check auth.Check) error
+	Try(ctx context.Context, remote net.Addr, credentials sasl.Credentials, check auth.Check) error
 }
 
 // Logins logs users in.
@@ -138,7 +138,7 @@ func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge 
 		id, _ = x.Identity()
 		return id, err
 	}
-	claim, ok := x.Claim(msg)
+	credentials, ok := x.ParseCredentials(msg)
 	if !ok || l.Throttle == nil {
 		_, err = check(auth.Known)
 		return challenge, done, err
@@ -151,7 +151,7 @@ func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge 
 		case <-ctx.Done():
 		}
 	}()
-	err = l.Throttle.Try(ctx, l.findRemote(c), claim, check)
+	err = l.Throttle.Try(ctx, l.findRemote(c), credentials, check)
 	return challenge, done, err
 }
 

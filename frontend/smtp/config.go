@@ -79,7 +79,7 @@ type Deliverer interface {
 // Throttle slows down guessing (auth.Throttle).
 type Throttle interface {
 	// Try runs check when the attempt is allowed, and records its result.
-	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check auth.Check) error
+	Try(ctx context.Context, remote net.Addr, credentials sasl.Credentials, check auth.Check) error
 }
 
 // AuthorCheck applies the DMARC policy of an outside author. Both fields are required.

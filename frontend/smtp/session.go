@@ -217,8 +217,8 @@ func (a *authentication) stepExchange(response []byte) (challenge []byte, done b
 		id, _ = a.x.Identity()
 		return id, err
 	}
-	if claim, ok := a.x.Claim(response); ok && srv.config().Throttle != nil {
-		err = srv.config().Throttle.Try(ctx, remote, claim, check)
+	if credentials, ok := a.x.ParseCredentials(response); ok && srv.config().Throttle != nil {
+		err = srv.config().Throttle.Try(ctx, remote, credentials, check)
 	} else {
 		_, err = check(auth.Known)
 	}

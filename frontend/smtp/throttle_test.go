@@ -23,7 +23,7 @@ type refuser struct {
 	got    []string
 }
 
-func (r *refuser) Try(_ context.Context, remote net.Addr, c sasl.Claim, check auth.Check) error {
+func (r *refuser) Try(_ context.Context, remote net.Addr, c sasl.Credentials, check auth.Check) error {
 	if _, ok := auth.Origin(remote); !ok || r.refuse {
 		return auth.ErrThrottled
 	}

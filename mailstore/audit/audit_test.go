@@ -215,7 +215,7 @@ func TestVerifyHead(t *testing.T) {
 	if err != nil || back != two || two.Seq != 2 {
 		t.Errorf("%v, %v", back, err)
 	}
-	check := func(r *rig, h Head, want Standing) {
+	check := func(r *rig, h Head, want Verdict) {
 		t.Helper()
 		if got := verify(r, &h).Kept; got != want {
 			t.Errorf("record %d %q, want %q", h.Seq, got, want)

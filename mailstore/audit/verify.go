@@ -51,16 +51,16 @@ func ParseHead(s string) (h Head, err error) {
 	return h, nil
 }
 
-// Standing is the result of comparing a log with a head kept elsewhere.
-type Standing string
+// Verdict is the result of comparing a log with a head kept elsewhere.
+type Verdict string
 
-// The standings.
+// The verdicts.
 const (
-	Intact  Standing = "holds"   // nothing up to it was changed
-	Differs Standing = "differs" // another record has its number
-	Ends    Standing = "ends"    // the log ends before it
-	Dropped Standing = "dropped" // it is older than the retained records
-	Lost    Standing = "lost"    // the cluster was recovered or restored to before it
+	Intact  Verdict = "holds"   // nothing up to it was changed
+	Differs Verdict = "differs" // another record has its number
+	Ends    Verdict = "ends"    // the log ends before it
+	Dropped Verdict = "dropped" // it is older than the retained records
+	Lost    Verdict = "lost"    // the cluster was recovered or restored to before it
 )
 
 // Copy is the result of verifying one node's copy of the log.
@@ -70,7 +70,7 @@ type Copy struct {
 	// End is the newest record, with the hash that follows from all before it.
 	End  Head     `json:"end"`
 	Bad  []string `json:"bad,omitempty"` // each names a record
-	Kept Standing `json:"kept,omitempty"`
+	Kept Verdict  `json:"kept,omitempty"`
 
 	Records uint64 `json:"records"`
 	Base    uint64 `json:"base"`  // the newest record that was dropped
@@ -207,13 +207,13 @@ func (l *Log) verifyLocalCopy(ctx context.Context, q question) (c Copy, err erro
 // keptHead looks for a head that was kept elsewhere among the records.
 type keptHead struct {
 	head  *Head
-	found Standing
+	found Verdict
 }
 
 // compareRecord is called for the checkpoint and then each record in order. The first one that
 // is not before the head decides the result, which is beyond if its number is greater
 // than the head's.
-func (k *keptHead) compareRecord(at Head, beyond Standing) {
+func (k *keptHead) compareRecord(at Head, beyond Verdict) {
 	if k.head == nil || k.found != "" || at.Seq < k.head.Seq {
 		return
 	}
@@ -227,7 +227,7 @@ func (k *keptHead) compareRecord(at Head, beyond Standing) {
 	}
 }
 
-func (k *keptHead) standing() Standing {
+func (k *keptHead) standing() Verdict {
 	if k.head != nil && k.found == "" {
 		return Ends
 	}

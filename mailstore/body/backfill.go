@@ -358,7 +358,7 @@ func (s *Store) fillLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	for ctx.Err() == nil {
 		for _, g := range s.sortedGroups() {
-			if s.opts.Peers == nil || !g.claimFill() {
+			if s.opts.Peers == nil || !g.beginFill() {
 				continue
 			}
 			select {
@@ -384,7 +384,7 @@ func (s *Store) fillLoop(ctx context.Context) {
 	wg.Wait() // not deferred, because that would hold back a panic
 }
 
-func (g *group) claimFill() bool {
+func (g *group) beginFill() bool {
 	b := &g.back
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -196,27 +196,27 @@ func (g *group) startFetch(from cluster.NodeID, missing []cluster.BodyRef) {
 		return
 	}
 	g.mu.Lock()
-	var claim []cluster.BodyRef
+	var assigned []cluster.BodyRef
 	for _, r := range missing {
 		if _, ok := g.pulling[r.ID]; !ok {
 			g.pulling[r.ID] = struct{}{}
-			claim = append(claim, r)
+			assigned = append(assigned, r)
 		}
 	}
 	g.mu.Unlock()
-	if len(claim) == 0 {
+	if len(assigned) == 0 {
 		return
 	}
-	if !g.s.spawn(func() { g.pullLoop(from, claim) }) {
-		g.releaseClaims(claim)
+	if !g.s.spawn(func() { g.pullLoop(from, assigned) }) {
+		g.releaseAssigned(assigned)
 	}
 }
 
-// releaseClaims notes that the bodies are no longer being fetched.
-func (g *group) releaseClaims(claim []cluster.BodyRef) {
+// releaseAssigned notes that the bodies are no longer being fetched.
+func (g *group) releaseAssigned(assigned []cluster.BodyRef) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, r := range claim {
+	for _, r := range assigned {
 		delete(g.pulling, r.ID)
 	}
 }
@@ -227,15 +227,15 @@ const (
 )
 
 // pullLoop asks the members in turn, the sender of the entry first, until
-// everything claimed has come or nobody waits for it any more.
-func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
+// everything assigned to it has come or nobody waits for it any more.
+func (g *group) pullLoop(from cluster.NodeID, assigned []cluster.BodyRef) {
 	backoff := pullBackoffMin
 	for {
-		want, index, left := g.classifyClaimed(claim)
+		want, index, left := g.classifyAssigned(assigned)
 		if len(left) == 0 {
 			return
 		}
-		claim = left
+		assigned = left
 		for _, peer := range g.fetchSources(from, 0) {
 			if len(want) == 0 || g.s.ctx.Err() != nil {
 				break
@@ -252,7 +252,7 @@ func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
 		case <-t.C:
 		case <-g.s.ctx.Done():
 			t.Stop()
-			g.releaseClaims(claim)
+			g.releaseAssigned(assigned)
 			return
 		}
 		if len(want) == 0 {
@@ -263,13 +263,13 @@ func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
 	}
 }
 
-// classifyClaimed classifies the bodies that a pull has claimed. want lists those to request
-// now, for an entry at index. left lists those that stay claimed, including bodies
-// whose push is arriving or being written. The other claims are released.
-func (g *group) classifyClaimed(claim []cluster.BodyRef) (want []cluster.BodyRef, index uint64, left []cluster.BodyRef) {
+// classifyAssigned classifies the bodies that are assigned to a pull. want lists those to request
+// now, for an entry at index. left lists those that stay assigned, including bodies
+// whose push is arriving or being written. The others are released.
+func (g *group) classifyAssigned(assigned []cluster.BodyRef) (want []cluster.BodyRef, index uint64, left []cluster.BodyRef) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, r := range claim {
+	for _, r := range assigned {
 		ws := g.waiters[r.ID]
 		if len(ws) == 0 {
 			delete(g.pulling, r.ID)

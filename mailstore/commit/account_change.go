@@ -316,7 +316,7 @@ func (w *Writer) sealAddresses(ctx context.Context, ch *AccountChange, c *comman
 		if err != nil {
 			return err
 		}
-		c.Traits.Private = ch.Aliases[strings.ToLower(shown)].Claimed
+		c.Traits.Private = ch.Aliases[strings.ToLower(shown)].Private
 	}
 	if ch.Main != "" {
 		_, h, err := w.cfg.Lookup.HashAddress(ch.Main)

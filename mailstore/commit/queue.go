@@ -312,8 +312,8 @@ func mapNoEntry(err error) error {
 
 func millis(d time.Duration) uint64 { return uint64(max(d.Milliseconds(), 0)) }
 
-// Begin starts an attempt by a node and returns its number. Unless the attempt claims
-// the entry, another one may begin after wait. It returns mailstore.ErrConflict if the
+// Begin starts an attempt by a node and returns its number. Unless the attempt gets a permit,
+// another one may begin after wait. It returns mailstore.ErrConflict if the
 // entry is held or not due, and lookup.ErrNoEntry. now is the state time in
 // milliseconds at which the command was applied, or 0.
 func (w *Writer) Begin(
@@ -330,9 +330,9 @@ func (w *Writer) Begin(
 	return res.Attempt, res.Time, nil
 }
 
-// Claim asks for permission to send the final dot. After a nil error, no other attempt
+// RequestPermit asks for permission to send the final dot. After a nil error, no other attempt
 // begins for wait, unless this one finishes. After any error the dot must not be sent.
-func (w *Writer) Claim(
+func (w *Writer) RequestPermit(
 	ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration,
 ) error {
 	c := &commandpb.Claim{Id: id[:], Attempt: attempt, Wait: millis(wait)}
@@ -341,7 +341,7 @@ func (w *Writer) Claim(
 }
 
 // Renew keeps other attempts away from a slow one for another wait. It returns
-// mailstore.ErrConflict if Claim would, or if the attempt has its claim.
+// mailstore.ErrConflict if RequestPermit would, or if the attempt has its permit.
 func (w *Writer) Renew(
 	ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration,
 ) error {
@@ -350,11 +350,11 @@ func (w *Writer) Renew(
 	return err
 }
 
-// Abandon lets another attempt begin at once, even if the given one has a claim. Only the node
+// Abandon lets another attempt begin at once, even if the given one has a permit. Only the node
 // that began it may call Abandon, and only when it no longer runs. The attempt counts as one
-// without a result. The errors are those of Claim.
+// without a result. The errors are those of RequestPermit.
 func (w *Writer) Abandon(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32) error {
-	return w.Claim(ctx, g, id, attempt, 0)
+	return w.RequestPermit(ctx, g, id, attempt, 0)
 }
 
 // Finished is the result of an attempt.
@@ -384,7 +384,7 @@ type RecipientResult struct {
 
 // Finish records an attempt's results. After cluster.ErrUnavailable, repeat it with
 // the same op. It returns mailstore.ErrConflict if a newer attempt has begun and no
-// recipient was delivered, or if the operator meets a claim. Alert is set if the
+// recipient was delivered, or if the operator meets a permit. Alert is set if the
 // results froze the account (see Hold) or ended forwarding to a target.
 func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f *Finished) (q Queued, err error) {
 	keys := e.Owner.Keys()
@@ -436,7 +436,7 @@ const (
 	QueueHold    = QueueAction(commandpb.ChangeQueue_HOLD)
 	QueueRelease = QueueAction(commandpb.ChangeQueue_RELEASE) // also makes the entry due, with a new lifetime
 	QueueTry     = QueueAction(commandpb.ChangeQueue_TRY)     // skips held entries and running attempts
-	QueueDrop    = QueueAction(commandpb.ChangeQueue_DROP)    // no bounce; skips claimed entries
+	QueueDrop    = QueueAction(commandpb.ChangeQueue_DROP)    // no bounce; skips entries with a permit
 )
 
 // ChangeQueue applies an action to the unfinished entries that match a filter. It

@@ -77,9 +77,9 @@ func (q *queueTest) begin(e *lookup.Entry, want error) uint32 {
 	return n
 }
 
-func (q *queueTest) claim(e *lookup.Entry, attempt uint32, want error) {
+func (q *queueTest) requestPermit(e *lookup.Entry, attempt uint32, want error) {
 	q.Helper()
-	q.is(q.s.Commit.Claim(ctx, q.a.Group(), e.ID, attempt, 15*time.Minute), want)
+	q.is(q.s.Commit.RequestPermit(ctx, q.a.Group(), e.ID, attempt, 15*time.Minute), want)
 }
 
 func (q *queueTest) finish(e *lookup.Entry, f commit.Finished, want error, statuses ...mailstore.SendStatus) commit.Queued {
@@ -142,12 +142,12 @@ func TestRenew(t *testing.T) {
 	renew(first, nil)
 	q.s.Advance(10 * time.Minute)
 	q.begin(e, mailstore.ErrConflict)
-	renew(first, nil) // the first renewal was no claim
+	renew(first, nil) // the first renewal was no permit
 	q.s.Advance(2 * time.Hour)
 	second := q.begin(e, nil)
 	renew(first, mailstore.ErrConflict)
-	q.claim(e, second, nil)
-	renew(second, mailstore.ErrConflict) // a late renewal must not undo the claim
+	q.requestPermit(e, second, nil)
+	renew(second, mailstore.ErrConflict) // a late renewal must not undo the permit
 	q.change(commit.QueueDrop, 0)
 }
 
@@ -164,19 +164,19 @@ func TestSendFromLockedAccount(t *testing.T) {
 	}
 }
 
-func TestOnlyTheNewestAttemptClaims(t *testing.T) {
+func TestOnlyTheNewestAttemptGetsAPermit(t *testing.T) {
 	q := newQueueTest(t)
 	q.send("bo@example.net")
 	e := q.only(lookup.QueueFilter{})
-	q.claim(e, 0, mailstore.ErrConflict)
+	q.requestPermit(e, 0, mailstore.ErrConflict)
 	first := q.begin(e, nil)
 	q.begin(e, mailstore.ErrConflict)
 	q.s.Advance(2 * time.Minute)
 	second := q.begin(e, nil)
-	q.claim(e, first, mailstore.ErrConflict)
-	q.claim(e, second, nil)
+	q.requestPermit(e, first, mailstore.ErrConflict)
+	q.requestPermit(e, second, nil)
 
-	// Neither a node nor the operator disturbs a claim.
+	// Neither a node nor the operator disturbs a permit.
 	q.s.Advance(14 * time.Minute)
 	q.change(commit.QueueTry, 0)
 	q.change(commit.QueueHold, 1)
@@ -187,7 +187,7 @@ func TestOnlyTheNewestAttemptClaims(t *testing.T) {
 	q.begin(e, mailstore.ErrConflict)
 
 	q.finish(e, commit.Finished{Attempt: second}, nil, mailstore.Delivered)
-	q.claim(e, second, lookup.ErrNoEntry)
+	q.requestPermit(e, second, lookup.ErrNoEntry)
 	q.inbox(0)
 	done := q.only(lookup.QueueFilter{History: true})
 	if _, err := done.Open(ctx); err == nil || !done.Done || done.Replies[0].Text != "delivered" {
@@ -200,11 +200,11 @@ func TestLateResultStopsTheNextAttempt(t *testing.T) {
 	q.send("bo@example.net", "cia@example.net")
 	e := q.only(lookup.QueueFilter{})
 	first := q.begin(e, nil)
-	q.claim(e, first, nil)
+	q.requestPermit(e, first, nil)
 	q.s.Advance(16 * time.Minute)
 	second := q.begin(e, nil)
 	q.finish(e, commit.Finished{Attempt: first}, nil, mailstore.Delivered, mailstore.Failed)
-	q.claim(e, second, mailstore.ErrConflict) // it would send to bo again
+	q.requestPermit(e, second, mailstore.ErrConflict) // it would send to bo again
 	if got := q.only(lookup.QueueFilter{}).Status; !slices.Equal(got, []mailstore.SendStatus{mailstore.Delivered, mailstore.Pending}) {
 		t.Errorf("status %v", got)
 	}
@@ -229,10 +229,10 @@ func TestHoldsStopAttempts(t *testing.T) {
 		mailstore.HoldOperator: func(q *queueTest, e *lookup.Entry) {
 			n := q.begin(e, nil)
 			q.change(commit.QueueHold, 1)
-			q.claim(e, n, mailstore.ErrConflict)
+			q.requestPermit(e, n, mailstore.ErrConflict)
 		},
 		mailstore.HoldRestored: func(q *queueTest, e *lookup.Entry) {
-			q.claim(e, q.begin(e, nil), nil)
+			q.requestPermit(e, q.begin(e, nil), nil)
 			q.s.Jump(1, 1)
 		},
 		mailstore.HoldCrashed: func(q *queueTest, e *lookup.Entry) {
@@ -253,7 +253,7 @@ func TestHoldsStopAttempts(t *testing.T) {
 				t.Errorf("hold %q", got)
 			}
 			q.change(commit.QueueRelease, 1)
-			q.claim(e, q.begin(e, nil), nil)
+			q.requestPermit(e, q.begin(e, nil), nil)
 		})
 	}
 }

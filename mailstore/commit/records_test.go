@@ -54,7 +54,7 @@ func TestRecordTooLargeToReseal(t *testing.T) {
 func TestLargestAliases(t *testing.T) {
 	s := storetest.New(t)
 	id := s.AddAccount("anna@example.org", "secret")
-	alias := lookup.Alias{Note: strings.Repeat("n", 200), Claimed: true}
+	alias := lookup.Alias{Note: strings.Repeat("n", 200), Private: true}
 	for n := range commit.MaxForwards {
 		alias.Forward = append(alias.Forward, fmt.Sprintf("%064d@example.net", n))
 	}

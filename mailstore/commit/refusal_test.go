@@ -92,7 +92,7 @@ func TestSuspensionHoldsQueue(t *testing.T) {
 	e := q.only(lookup.QueueFilter{})
 	running := q.begin(e, nil)
 	q.is(q.s.Commit.SuspendAccount(ctx, q.a.ID()), nil)
-	q.claim(e, running, mailstore.ErrConflict)
+	q.requestPermit(e, running, mailstore.ErrConflict)
 	q.is(q.s.Commit.ResumeAccount(ctx, q.a.ID()), nil)
 	q.only(lookup.QueueFilter{Hold: mailstore.HoldSuspended})
 
@@ -100,7 +100,7 @@ func TestSuspensionHoldsQueue(t *testing.T) {
 	q.is(q.s.Commit.SuspendAccount(ctx, q.a.ID()), nil)
 	q.change(commit.QueueRelease, 1)
 	q.is(q.s.Commit.SuspendAccount(ctx, q.a.ID()), nil)
-	q.claim(e, running, nil)
+	q.requestPermit(e, running, nil)
 }
 
 func (q *queueTest) forward(targets ...string) error {

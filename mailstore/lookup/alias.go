@@ -29,7 +29,7 @@ type Aliases map[string]Alias
 type Alias struct {
 	Note    string `json:"note,omitempty"`
 	Off     bool   `json:"off,omitempty"`
-	Claimed bool   `json:"claimed,omitempty"` // the user made it, so it is private and counts against the plan
+	Private bool   `json:"claimed,omitempty"` // the user made it, so it is private and counts against the plan
 	// Approved is set if the operator has given out the address while it was one of the provider's names.
 	Approved bool `json:"approved,omitempty"`
 	// Published is set with Approved if the settings named the address at that time.
@@ -43,7 +43,7 @@ type Alias struct {
 
 // IsEmpty reports whether there is nothing to store about an address.
 func (x Alias) IsEmpty() bool {
-	return x.Note == "" && !x.Off && !x.Claimed && !x.Approved && len(x.Forward) == 0 && len(x.Senders) == 0
+	return x.Note == "" && !x.Off && !x.Private && !x.Approved && len(x.Forward) == 0 && len(x.Senders) == 0
 }
 
 // AliasPage is one of the records that hold an account's aliases.

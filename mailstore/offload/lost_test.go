@@ -89,7 +89,7 @@ func TestRecoveredClusterWaitsForClaim(t *testing.T) {
 	f.wantObjects(2)
 	f.want(true, old)
 	f.want(false, young)
-	testkit.NoError(t, f.Offload.Claim(f.Context()))
+	testkit.NoError(t, f.Offload.TakeOwnership(f.Context()))
 	f.PassHours(6)
 	f.wantWarning("")
 	f.wantObjects(2)

@@ -260,7 +260,7 @@ func TestForeignMarkStopsWork(t *testing.T) {
 		t.Errorf("detach: %v", err)
 	}
 
-	testkit.NoError(t, f.Offload.Claim(f.Context()))
+	testkit.NoError(t, f.Offload.TakeOwnership(f.Context()))
 	f.store.WriteObject(foreign, nil) // deleted objects can reappear
 	f.PassHours(2)
 	f.want(true, young)

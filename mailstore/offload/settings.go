@@ -184,9 +184,9 @@ func (m *Manager) checkCopy(ctx context.Context, f *Folder) error {
 	return nil
 }
 
-// Claim declares that no other copy of the cluster is running, because only one history may own a
+// TakeOwnership declares that no other copy of the cluster is running, because only one history may own a
 // prefix (O6). If one is, its next mark stops both again, before either deletes anything.
-func (m *Manager) Claim(ctx context.Context) error {
+func (m *Manager) TakeOwnership(ctx context.Context) error {
 	s, f, err := m.syncFolder(ctx)
 	if err != nil {
 		return err

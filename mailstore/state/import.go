@@ -160,7 +160,7 @@ func (m *Mail) adoptSourceValidity(
 	if b.UIDNext != 1 || had {
 		return false, pb.Code_CONFLICT, nil
 	}
-	code, err = m.claimValidity(t, a, b, c)
+	code, err = m.requestValidity(t, a, b, c)
 	if err != nil {
 		return false, 0, err
 	}
@@ -190,9 +190,9 @@ func (m *Mail) raiseCounters(t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.
 	return m.logVanished(t, b, gone, seq)
 }
 
-// claimValidity gives a mailbox the UIDVALIDITY that the command names. It answers EXISTS if that
+// requestValidity gives a mailbox the UIDVALIDITY that the command names. It answers EXISTS if that
 // value is used and cannot be freed.
-func (m *Mail) claimValidity(t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.AdoptMailbox) (pb.Code, error) {
+func (m *Mail) requestValidity(t *machine.Tx, a *hotAccount, b *hotMailbox, c *pb.AdoptMailbox) (pb.Code, error) {
 	first, used, err := m.isValidityUsed(t, a, c.UidValidity)
 	if err != nil {
 		return 0, err

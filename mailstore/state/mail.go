@@ -479,7 +479,7 @@ func (m *Mail) executeCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*
 	case *pb.Command_Begin:
 		return m.beginAttempt(t, o.Begin)
 	case *pb.Command_Claim:
-		return m.claimAttempt(t, o.Claim)
+		return m.issuePermit(t, o.Claim)
 	case *pb.Command_Finish:
 		return m.finishAttempt(t, o.Finish)
 	case *pb.Command_ChangeQueue:

@@ -77,7 +77,7 @@ func (m *Mail) retireEntry(t *machine.Tx, key []byte, e *entry) error {
 	e.at = machine.Absent
 	e.Done = true
 	e.Sending = false
-	e.Claimed = false
+	e.HasPermit = false
 	e.Hold = mailstore.NotHeld
 	e.Due = m.EntryTime()
 	return nil
@@ -251,7 +251,7 @@ func (m *Mail) holdAll(t *machine.Tx, a mailstore.AccountID, why mailstore.Hold)
 		if why == mailstore.HoldRestored && e.Sending {
 			// No node of the former cluster can finish its attempt.
 			e.Sending = false
-			e.Claimed = false
+			e.HasPermit = false
 			e.Due = m.EntryTime()
 		}
 	})
@@ -300,7 +300,7 @@ func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 	if e.Sending {
 		e.Lost++
 	}
-	e.Claimed = false
+	e.HasPermit = false
 	e.Sending = e.Lost < maxLost
 	if !e.Sending {
 		// This is a change, so the code is OK; attempt 0 means that none began.
@@ -316,9 +316,9 @@ func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 	return res, m.putEntry(t, e)
 }
 
-// claimAttempt is the only guard against a second delivery (P10). Begin refuses an entry
-// that is not due, so no other attempt starts while the claim lasts.
-func (m *Mail) claimAttempt(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
+// issuePermit is the only guard against a second delivery (P10). Begin refuses an entry
+// that is not due, so no other attempt starts while the permit lasts.
+func (m *Mail) issuePermit(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
 	e, err := m.readEntry(t, c.Id)
 	if err != nil {
 		return nil, err
@@ -329,19 +329,19 @@ func (m *Mail) claimAttempt(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
 	if !e.Sending || e.Attempts != c.Attempt || e.Hold != mailstore.NotHeld {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	if c.Renew && e.Claimed {
+	if c.Renew && e.HasPermit {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	e.Claimed = !c.Renew
+	e.HasPermit = !c.Renew
 	e.Due = m.EntryTime() + c.Wait
 	return machine.Code(pb.Code_OK), m.putEntry(t, e)
 }
 
 // mayBeSending reports whether the final dot may be on its way.
-func (m *Mail) mayBeSending(e *entry) bool { return e.Claimed && e.Due > m.EntryTime() }
+func (m *Mail) mayBeSending(e *entry) bool { return e.HasPermit && e.Due > m.EntryTime() }
 
 // finishAttempt records the results of an attempt, and schedules the next one. Attempt 0 stands for
-// the operator, who is refused during a claim.
+// the operator, who is refused during a permit.
 func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	e, err := m.readEntry(t, c.Id)
 	if err != nil {
@@ -378,7 +378,7 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 }
 
 // checkFinish refuses results for a recipient or an attempt that an entry does not have, and those
-// of the operator during a claim.
+// of the operator during a permit.
 func (m *Mail) checkFinish(e *entry, c *pb.Finish) pb.Code {
 	for _, r := range c.Recipients {
 		if int(r.Index) >= len(e.Recipients) {
@@ -421,7 +421,7 @@ func (m *Mail) recordReplies(t *machine.Tx, e *entry, c *pb.Finish, current bool
 // there is one, and writes the entry.
 func (m *Mail) finishCurrentAttempt(t *machine.Tx, e *entry, c *pb.Finish) error {
 	e.Sending = false
-	e.Claimed = false
+	e.HasPermit = false
 	e.Lost = 0
 	e.Due = m.EntryTime() + c.Wait
 	e.Noticed = e.Noticed || c.Delayed
@@ -445,7 +445,7 @@ func (m *Mail) finishOldAttempt(t *machine.Tx, e *entry, delivered []*pb.Finish_
 	if len(delivered) == 0 {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	if e.Sending && !e.Claimed {
+	if e.Sending && !e.HasPermit {
 		// The newer attempt still names the delivered recipients, so end it.
 		e.Sending = false
 		e.Lost = 0

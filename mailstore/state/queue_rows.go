@@ -60,7 +60,7 @@ func (e *EntryRow) encode(b []byte) []byte {
 	b = append(b, e.Node[:]...)
 	b = machine.PutUint(b, uint64(e.Passes))
 	b = append(b, byte(e.Hold))
-	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.Claimed} {
+	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.HasPermit} {
 		b = machine.PutBool(b, flag)
 	}
 	b = machine.PutUint(b, uint64(e.Attempts))
@@ -95,7 +95,7 @@ func (e *EntryRow) decode(v []byte) error {
 	e.Node = cluster.NodeID(d.Hash())
 	e.Passes = d.Uint32()
 	e.Hold = decodeHold(&d)
-	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Sending, &e.Claimed} {
+	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Sending, &e.HasPermit} {
 		*flag = d.Bool()
 	}
 	e.Attempts = d.Uint32()

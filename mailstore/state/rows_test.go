@@ -61,7 +61,7 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		"trace":        {Row: &TraceRow{Time: 300, Hold: mailstore.HoldLimit, Skip: mailstore.SkipRepeated, Mailboxes: []mailstore.MailboxID{1, 200}, Sealed: []byte("sealed")}, Empty: &TraceRow{}},
 		"handoff":      {Row: &HandoffRow{Time: 5, Body: body, Items: []HandoffItem{{Group: 2, Op: statetest.OpID(3), Command: []byte("command")}}}, Empty: &HandoffRow{}},
 		"entry": {Row: &EntryRow{
-			Schedule: mailstore.Schedule{Account: 1, Created: 2, Due: 3, Node: cluster.NodeID(h(4)), Passes: 5, Hold: mailstore.HoldLimit, Urgent: true, Attempts: 6, Claimed: true, Lost: 2},
+			Schedule: mailstore.Schedule{Account: 1, Created: 2, Due: 3, Node: cluster.NodeID(h(4)), Passes: 5, Hold: mailstore.HoldLimit, Urgent: true, Attempts: 6, HasPermit: true, Lost: 2},
 			Forward:  true, Body: body, Size: 7, Key: []byte("key"), Envelope: []byte("envelope"),
 			Recipients: []EntryRecipient{{Hash: h(8), Status: mailstore.Failed, Reply: []byte("reply")}},
 		}, Empty: &EntryRow{}},

@@ -411,7 +411,7 @@ func (s *Stack) AddPrivateAlias(id mailstore.AccountID, address string) {
 	s.t.Helper()
 	testkit.NoError(s.t, s.Commit.ChangeAccount(s.t.Context(), id, func(c *commit.AccountChange) error {
 		c.Add = address
-		c.Aliases[address] = lookup.Alias{Claimed: true}
+		c.Aliases[address] = lookup.Alias{Private: true}
 		return nil
 	}))
 }

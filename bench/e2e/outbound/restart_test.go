@@ -12,9 +12,9 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 )
 
-// restart kills a node that has claimed two messages, after the other nodes. One has got its
+// restart kills a node that has permits for two messages, after the other nodes. One has got its
 // 250 without a majority and must not leave again. The other has got no reply and must leave
-// long before its claim of 15 minutes ends.
+// long before its permit of 15 minutes ends.
 func restart(t *testing.T, p *provider) {
 	var waiting atomic.Int32
 	var restarted atomic.Bool

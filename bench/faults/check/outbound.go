@@ -19,7 +19,7 @@ type Submission struct {
 type Dot struct {
 	Node, Msg, QueueID string
 	To                 []string
-	Begin              time.Duration // before the reply to DATA, so before the claim
+	Begin              time.Duration // before the reply to DATA, so before the permit
 	At                 time.Duration
 	Accepted           bool   // the sink kept the message, even if the node missed the reply
 	Intact             bool   // the body is the submitted one
@@ -41,14 +41,14 @@ type Outbound struct {
 	Bounces     map[string]int  // failure reports in the senders' INBOXes, by recipient
 	Log         []LogLine
 	Faults      []Fault
-	ClaimLife   time.Duration // how long a claim without a result blocks other attempts
+	PermitLife  time.Duration // how long a permit without a result blocks other attempts
 }
 
 // OutboundCounts summarizes an Outbound history.
 type OutboundCounts struct {
 	Messages, Delivered, Bounced int // messages answered 250, and their recipients
 	Duplicates                   int // further copies for a recipient that a fault explains
-	// Slow counts further copies after a node without a fault needed most of ClaimLife
+	// Slow counts further copies after a node without a fault needed most of PermitLife
 	// to record its result. An overloaded machine causes them.
 	Slow int
 }
@@ -61,12 +61,12 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 	report := func(rule, msg string, at time.Duration, format string, a ...any) {
 		out = append(out, Violation{Rule: rule, Msg: msg, At: at, Text: msg + ": " + fmt.Sprintf(format, a...)})
 	}
-	claims := map[[2]string]int{}
+	permits := map[[2]string]int{}
 	sent := map[string][]LogLine{}
 	for _, l := range h.Log {
 		switch l.Event {
 		case "claimed":
-			claims[[2]string{l.Node, l.QueueID}]++
+			permits[[2]string{l.Node, l.QueueID}]++
 		case "sent":
 			sent[l.To] = append(sent[l.To], l)
 		}
@@ -86,9 +86,9 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 			report("silence", d.Msg, d.At, "%s sent the final dot without a majority", d.Node)
 		}
 		key := [2]string{d.Node, d.QueueID}
-		claims[key]--
-		if claims[key] < 0 {
-			report("claim", d.Msg, d.At, "%s sent the final dot without a line \"claimed\"", d.Node)
+		permits[key]--
+		if permits[key] < 0 {
+			report("permit", d.Msg, d.At, "%s sent the final dot without a line \"claimed\"", d.Node)
 		}
 		for _, to := range d.To {
 			if d.Accepted {
@@ -134,11 +134,11 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 	return n, out
 }
 
-// explainDuplicates counts the copies whose node had a fault between the claim and the recorded
+// explainDuplicates counts the copies whose node had a fault between the permit and the recorded
 // result, and those whose node had none but recorded the result late.
 func (h *Outbound) explainDuplicates(copies []Dot, sent []LogLine) (faulty, slow int) {
 	for _, d := range copies {
-		end := d.At + h.ClaimLife
+		end := d.At + h.PermitLife
 		i := slices.IndexFunc(sent, func(l LogLine) bool { return l.Node == d.Node && l.At+skew >= d.At })
 		if i >= 0 {
 			end = sent[i].At
@@ -148,7 +148,7 @@ func (h *Outbound) explainDuplicates(copies []Dot, sent []LogLine) (faulty, slow
 			return f.From <= end+skew && d.Begin <= f.To && slices.Contains(strings.Fields(f.Text), d.Node)
 		}):
 			faulty++
-		case i >= 0 && end-d.Begin > h.ClaimLife*3/4 && !slices.ContainsFunc(copies, func(o Dot) bool {
+		case i >= 0 && end-d.Begin > h.PermitLife*3/4 && !slices.ContainsFunc(copies, func(o Dot) bool {
 			return o.Node == d.Node && o.At > d.At && o.At < end // the line belongs to that copy
 		}):
 			slow++

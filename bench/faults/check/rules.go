@@ -178,7 +178,7 @@ func checkUIDs(x *index) (out []Violation) {
 			number[copyOf{p, msg}] = uid
 		}
 	}
-	claim := func(p Place, validity, uid uint32, msg string, op *Op) {
+	recordUID := func(p Place, validity, uid uint32, msg string, op *Op) {
 		bad := func(format string, a ...any) {
 			out = append(out, Violation{
 				Rule:  "uids",
@@ -213,15 +213,15 @@ func checkUIDs(x *index) (out []Violation) {
 	for i := range x.h.Ops {
 		op := &x.h.Ops[i]
 		if op.ToUID != 0 && len(op.To) == 1 {
-			claim(op.To[0], op.Validity, op.ToUID, op.Msg, op)
+			recordUID(op.To[0], op.Validity, op.ToUID, op.Msg, op)
 		}
 		if op.View == nil {
 			continue
 		}
-		claim(op.From, op.View.Validity, 0, "", op)
+		recordUID(op.From, op.View.Validity, 0, "", op)
 		var last uint32
 		for _, r := range op.View.Rows {
-			claim(op.From, op.View.Validity, r.UID, r.Msg, op)
+			recordUID(op.From, op.View.Validity, r.UID, r.Msg, op)
 			if r.UID <= last {
 				out = append(out, Violation{
 					Rule:  "uids",

@@ -22,8 +22,8 @@ import (
 const (
 	// patience is the deadline of each client.
 	patience = 90 * time.Second
-	// drainTime is how long the queue may take to empty. An entry that a killed node had claimed
-	// waits until the claim expires.
+	// drainTime is how long the queue may take to empty. An entry for which a killed node had a permit
+	// waits until the permit expires.
 	drainTime = 5 * time.Minute
 )
 

@@ -33,10 +33,10 @@ var errNone = errors.New("no free loopback ports")
 var own pool
 
 type pool struct {
-	mu     sync.Mutex
-	claims []net.Listener
-	bases  []int
-	next   int // counts the ports of all blocks
+	mu    sync.Mutex
+	locks []net.Listener
+	bases []int
+	next  int // counts the ports of all blocks
 }
 
 // Free returns n loopback addresses, as host:port, that nobody listens at.
@@ -55,7 +55,7 @@ func (p *pool) freeAddresses(n int) ([]string, error) {
 				return nil, err
 			}
 		}
-		// The first port of each block is its claim.
+		// The first port of each block is its lock.
 		base := p.bases[p.next/(block-1)]
 		addr := loopbackAddress(base + 1 + p.next%(block-1))
 		p.next++
@@ -83,7 +83,7 @@ func (p *pool) takeBlock() error {
 		for range 1000 {
 			base := first + block*rand.IntN((last-first)/block)
 			if l, err := net.Listen("tcp", loopbackAddress(base)); err == nil {
-				p.claims = append(p.claims, l)
+				p.locks = append(p.locks, l)
 				p.bases = append(p.bases, base)
 				return nil
 			}

@@ -52,7 +52,7 @@ func TestAgain(t *testing.T) {
 }
 
 func (p *pool) close() {
-	for _, l := range p.claims {
+	for _, l := range p.locks {
 		l.Close()
 	}
 }

@@ -315,12 +315,12 @@ func (n *Node) sendAlertTo(ctx context.Context, to string, mail *alert.Mail) err
 		return fmt.Errorf("direct delivery failed: %s %s", failure.Code, failure.Reply)
 	}
 	outcome := client.Send(ctx, destination, &smtpclient.Message{
-		To:       []smtpclient.Recipient{{Address: to}},
-		Size:     int64(len(raw)),
-		EightBit: sign.Inspect(raw).EightBit,
-		Attempt:  1,
-		Open:     func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
-		Claim:    func(context.Context) error { return nil },
+		To:            []smtpclient.Recipient{{Address: to}},
+		Size:          int64(len(raw)),
+		EightBit:      sign.Inspect(raw).EightBit,
+		Attempt:       1,
+		Open:          func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
+		RequestPermit: func(context.Context) error { return nil },
 	})
 	result := outcome.Results[0]
 	if result.Status != smtpclient.Delivered {

@@ -182,7 +182,7 @@ func CompareFormer(a *lookup.Account, former map[mailstore.UID]string) (differen
 }
 
 // FinishImport gives messages their former UIDLs and ends what BeginImport began. It returns
-// the UIDs of those that did not get theirs. A UIDL that two messages claim goes to neither: a
+// the UIDs of those that did not get theirs. A UIDL that two messages want goes to neither: a
 // client may then download a message again, but it misses none.
 func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Former) (refused []uint32, err error) {
 	if err := BeginImport(ctx, w, a); err != nil { // for a repeated call
@@ -257,25 +257,25 @@ func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) 
 		t.dropImported(uids, f.UIDLs)
 	}
 
-	// Each message claims its former UIDL if it may have it, and otherwise its present one.
-	claimed := make([]string, len(uids))
-	claimants := map[string]int{}
+	// Each message wants its former UIDL if it may have it, and otherwise its present one.
+	wanted := make([]string, len(uids))
+	rivals := map[string]int{}
 	for i, uid := range uids {
 		uidl := f.UIDLs[uid]
 		if f.Source != merged.Source || !t.mayGive(uid, uidl) {
 			uidl = t.Find(uid)
 		}
-		claimed[i] = uidl
-		claimants[uidl]++
+		wanted[i] = uidl
+		rivals[uidl]++
 		if uidl == uid.FormatUIDL(t.Validity, true) {
 			merged.Cyrus = true
 		}
 	}
 
-	// It gets that UIDL unless another message claims the same.
+	// It gets that UIDL unless another message wants the same.
 	for i, uid := range uids {
-		uidl := claimed[i]
-		if claimants[uidl] > 1 {
+		uidl := wanted[i]
+		if rivals[uidl] > 1 {
 			uidl = t.formatTagged(uid)
 		}
 		if former, ok := f.UIDLs[uid]; ok && former != uidl {

@@ -43,7 +43,7 @@ func TestMergeFormer(t *testing.T) {
 		"Cyrus":         {fresh, []Former{{UIDLs: uidls{1: "171.1", 2: "171.2", 3: "171.3"}}}, "171.1 171.2 171.3 ~.T ~.T", 0, nil},
 		"own mail":      {used, []Former{{UIDLs: uidls{3: "171.3"}}}, "~ ~ 171.3 ~.T ~.T", 2, nil},
 		"given before":  {header{Tag: ".T", Own: 3, Tagged: 3, Validity: 0xab}, []Former{{UIDLs: uidls{3: "00000002000000ab"}}}, "~ ~ ~.T ~.T ~.T", 1, []uint32{3}},
-		"claimed twice": {fresh, []Former{{UIDLs: uidls{1: "a", 2: "a", 3: "A"}}}, "~.T ~.T A ~.T ~.T", 3, []uint32{1, 2}},
+		"wanted twice":  {fresh, []Former{{UIDLs: uidls{1: "a", 2: "a", 3: "A"}}}, "~.T ~.T A ~.T ~.T", 3, []uint32{1, 2}},
 		"invalid":       {fresh, []Former{{UIDLs: uidls{1: "a\r\n.", 2: strings.Repeat("x", MaxLength+1), 3: "å"}}}, "~.T ~.T ~.T ~.T ~.T", 3, []uint32{1, 2, 3}},
 		"corrected":     {fresh, []Former{{UIDLs: uidls{1: "a", 2: "b"}}, {UIDLs: uidls{1: "b", 2: "c", 4: "d"}}}, "b c ~.T d ~.T", 4, nil},
 		"listed stays":  {fresh, []Former{{Listed: true, UIDLs: uidls{1: "a"}}, {UIDLs: uidls{1: "b", 4: "d"}}}, "a ~.T ~.T d ~.T", 4, nil},

@@ -35,8 +35,8 @@ const (
 	noticeSubject = "Your mail account: new access was added"
 )
 
-// Grant is an entry of the user's list of access.
-type Grant struct {
+// ListedGrant is an entry of the user's list of access.
+type ListedGrant struct {
 	commit.Grant
 	// Mailbox, Grantee and Rights are set for a share.
 	Mailbox mailstore.MailboxID
@@ -45,7 +45,7 @@ type Grant struct {
 }
 
 // Describe returns a sentence for the user.
-func (g Grant) Describe() string { return describeGrant(g.Grant) }
+func (g ListedGrant) Describe() string { return describeGrant(g.Grant) }
 
 // describeGrant quotes and shortens the names, because a thief may have chosen them.
 func describeGrant(g commit.Grant) string {
@@ -73,7 +73,7 @@ func describeGrant(g commit.Grant) string {
 
 // ListGrants returns all that gives others access to a user's mail or a copy of it, as this node
 // knows it. Forwards and redirects that the plan keeps idle are included.
-func (s *Service) ListGrants(ctx context.Context, u *User) ([]Grant, error) {
+func (s *Service) ListGrants(ctx context.Context, u *User) ([]ListedGrant, error) {
 	var plain []commit.Grant
 	err := s.checkLink(ctx, u)
 	switch {
@@ -97,9 +97,9 @@ func (s *Service) ListGrants(ctx context.Context, u *User) ([]Grant, error) {
 		s.Log.Warn("could not list the recipients of a Sieve script", "account", u.Account.ID(), "err", err)
 		scripts = []commit.Grant{{Kind: commit.GrantScript}}
 	}
-	var all []Grant
+	var all []ListedGrant
 	for _, g := range slices.Concat(plain, rules, scripts) {
-		all = append(all, Grant{Grant: g})
+		all = append(all, ListedGrant{Grant: g})
 	}
 	shares, err := listShares(ctx, s.Lookup, u.Account)
 	return append(all, shares...), err

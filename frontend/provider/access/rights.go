@@ -164,7 +164,7 @@ func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Accoun
 }
 
 // listShares reads the access lists, because the shares of a closed account return with it.
-func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]Grant, error) {
+func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]ListedGrant, error) {
 	users, err := r.SharesOf(owner.ID())
 	if err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([
 	if err != nil {
 		return nil, err
 	}
-	var shares []Grant
+	var shares []ListedGrant
 	for _, box := range boxes {
 		entries, err := owner.ACL(box.ID)
 		if err != nil {
@@ -190,7 +190,7 @@ func listShares(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([
 			if err != nil {
 				return nil, err
 			}
-			shares = append(shares, Grant{
+			shares = append(shares, ListedGrant{
 				Grant:   commit.Grant{Kind: commit.GrantShare, Object: box.Name, To: user.Address()},
 				Mailbox: box.ID,
 				Grantee: entry.Account,

@@ -41,7 +41,7 @@ func (s *Service) applyItem(ctx context.Context, item Item) (out outcome, err er
 		return out, nil
 	}
 	out.account, err = s.chooseAccount(ctx, item)
-	if errors.Is(err, errClaimed) {
+	if errors.Is(err, errSubscriptionTaken) {
 		return outcome{account: item.Account, obstacle: err.Error()}, nil
 	}
 	if err != nil {

@@ -41,7 +41,7 @@ type Service struct {
 	Directory *provision.Directory
 	Notifier  *provision.Notifier
 	Plans     *provision.Plans
-	Terms     *provision.Terms
+	Terms     *provision.TermsService
 	SignUps   *provision.SignUps
 
 	// Now returns this node's wall clock.

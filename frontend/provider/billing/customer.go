@@ -43,7 +43,7 @@ func (s *Service) ImportCustomer(ctx context.Context, c Customer) (notes []strin
 		return nil, err
 	}
 	if c.Subscription != "" {
-		if err := s.checkUnclaimed(ctx, c.Subscription, account.ID); err != nil {
+		if err := s.checkSubscriptionFree(ctx, c.Subscription, account.ID); err != nil {
 			return nil, err
 		}
 	}

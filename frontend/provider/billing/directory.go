@@ -63,10 +63,10 @@ func (s *Service) findCustomer(ctx context.Context, customer string) (mailstore.
 	return accounts[0], nil
 }
 
-// errClaimed is the obstacle of an event that would give a subscription to a second account.
-var errClaimed = errors.New("its subscription belongs to another account")
+// errSubscriptionTaken is the obstacle of an event that would give a subscription to a second account.
+var errSubscriptionTaken = errors.New("its subscription belongs to another account")
 
-// chooseAccount returns the account to which an item is to be applied, or 0, or errClaimed. That is the
+// chooseAccount returns the account to which an item is to be applied, or 0, or errSubscriptionTaken. That is the
 // item's own account, unless that is erased and the operator has given its subscription to another.
 func (s *Service) chooseAccount(ctx context.Context, item Item) (mailstore.AccountID, error) {
 	if item.Account == 0 {
@@ -89,7 +89,7 @@ func (s *Service) chooseAccount(ctx context.Context, item Item) (mailstore.Accou
 	if err != nil || info.Status == lookup.Closing || info.Status == lookup.Closed {
 		return owner, nil
 	}
-	return 0, errClaimed
+	return 0, errSubscriptionTaken
 }
 
 // findSubscriber returns the account of an event's subscription, or 0. An account of which Stripe has

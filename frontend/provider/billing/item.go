@@ -221,7 +221,7 @@ func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 		if item.State != Waiting || !item.isPayment() || item.Event.Kind == stripe.Unreadable {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "%s is not a readable payment that waits", id)
 		}
-		if err := s.checkUnclaimed(ctx, item.Event.Subscription, account.ID); err != nil {
+		if err := s.checkSubscriptionFree(ctx, item.Event.Subscription, account.ID); err != nil {
 			return err
 		}
 		item.Account = account.ID
@@ -253,8 +253,8 @@ func (s *Service) AssignItem(ctx context.Context, id, address string) error {
 		"%s now belongs to %s, but still waits: %s", id, address, left.Reason)
 }
 
-// checkUnclaimed returns mailstore.ErrExists if a subscription belongs to another account than id.
-func (s *Service) checkUnclaimed(ctx context.Context, subscription string, id mailstore.AccountID) error {
+// checkSubscriptionFree returns mailstore.ErrExists if a subscription belongs to another account than id.
+func (s *Service) checkSubscriptionFree(ctx context.Context, subscription string, id mailstore.AccountID) error {
 	owner, err := s.Lookup.FindPayee(ctx, subscription)
 	if err != nil {
 		return err

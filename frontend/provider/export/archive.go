@@ -61,7 +61,7 @@ type Exporter struct {
 
 	Access        *access.Service
 	Directory     *provision.Directory
-	Terms         *provision.Terms
+	Terms         *provision.TermsService
 	Addresses     *provision.Addresses
 	Preservations *provision.Preservations
 	Mailboxes     *provision.Mailboxes

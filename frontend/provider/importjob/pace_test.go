@@ -79,7 +79,7 @@ func TestScansArePaced(t *testing.T) {
 	w.old.addMail("Work", listSubjects(100)...)
 	w.runImport(100, 0, 0)
 	w.start()
-	turn := testkit.Must(w.claimTurn(t.Context(), w.id))
+	turn := testkit.Must(w.acquireTurn(t.Context(), w.id))
 	turn.budget = w.newBudget(t.Context(), func(error) {}, w.id, new(uint64))
 	defer turn.budget.releaseResources()
 	before := w.readRecord().DebtEnds

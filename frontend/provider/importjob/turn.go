@@ -52,7 +52,7 @@ type turn struct {
 // takeTurn works on an account's import until that ends or is interrupted, and records the outcome.
 // It returns an error only if it cannot change the record.
 func (r *Runner) takeTurn(ctx context.Context, id mailstore.AccountID) error {
-	t, err := r.claimTurn(ctx, id)
+	t, err := r.acquireTurn(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -71,8 +71,8 @@ func (r *Runner) takeTurn(ctx context.Context, id mailstore.AccountID) error {
 	return t.recordOutcome(context.WithoutCancel(ctx), outcome)
 }
 
-// claimTurn replaces any other turn. It counts the attempt first, so that a crash does not hide it.
-func (r *Runner) claimTurn(ctx context.Context, id mailstore.AccountID) (*turn, error) {
+// acquireTurn replaces any other turn. It counts the attempt first, so that a crash does not hide it.
+func (r *Runner) acquireTurn(ctx context.Context, id mailstore.AccountID) (*turn, error) {
 	a, err := r.Lookup.Open(ctx, id)
 	if err != nil {
 		return nil, err

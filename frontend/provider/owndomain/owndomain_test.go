@@ -144,7 +144,7 @@ func TestOnlyTheOwnerGetsAddresses(t *testing.T) {
 	ctx := s.Context()
 	const address = "eva@" + firm
 	s.Is(s.addAddress(s.Bo, "eva"), mailstore.ErrNotPermitted)
-	s.Is(s.Addresses.ClaimAlias(ctx, s.Bo, address, ""), mailstore.ErrNotPermitted)
+	s.Is(s.Addresses.AddPrivateAlias(ctx, s.Bo, address, ""), mailstore.ErrNotPermitted)
 	s.Is(s.Addresses.RemoveDomainAddress(ctx, s.Bo, "info@"+firm), mailstore.ErrNoAddress)
 	for _, operator := range []bool{false, true} {
 		_, err := s.Addresses.AddAddress(ctx, "bo@example.org", address, operator)

@@ -22,7 +22,7 @@ type Accounts struct {
 
 	Settings  *Settings
 	Directory *Directory
-	Terms     *Terms
+	Terms     *TermsService
 	Addresses *Addresses
 }
 
@@ -154,7 +154,7 @@ func (s *Accounts) addOrRepeat(ctx context.Context, n NewAccount, add commit.Add
 	if err != nil {
 		return addition{}, err
 	}
-	id, notes, err := s.createAccount(ctx, add, n.findClaimant())
+	id, notes, err := s.createAccount(ctx, add, n.findRequester())
 	if errors.Is(err, mailstore.ErrExists) {
 		same, err := s.isSameAccount(ctx, add, n.Operator)
 		if err != nil {
@@ -183,25 +183,25 @@ func (s *Accounts) addOrRepeat(ctx context.Context, n NewAccount, add commit.Add
 	return addition{notes: append([]string{first}, notes...)}, nil
 }
 
-// findClaimant returns who asks for the account's address.
-func (n *NewAccount) findClaimant() claimant {
+// findRequester returns who asks for the account's address.
+func (n *NewAccount) findRequester() requester {
 	if n.Operator && n.Imported {
-		return importClaim
+		return asImport
 	}
-	return chooseClaimant(n.Operator)
+	return chooseRequester(n.Operator)
 }
 
-// createAccount creates an account if the claimant may have its address.
+// createAccount creates an account if the requester may have its address.
 func (s *Accounts) createAccount(
-	ctx context.Context, a commit.AddAccount, by claimant,
+	ctx context.Context, a commit.AddAccount, by requester,
 ) (id mailstore.AccountID, notes []string, err error) {
-	notes, err = s.Addresses.checkClaim(ctx, claim{by: by, address: a.Address})
+	notes, err = s.Addresses.checkRequest(ctx, addressRequest{by: by, address: a.Address})
 	if err != nil {
 		return 0, nil, err
 	}
-	a.Distinct = by != operatorClaim
+	a.Distinct = by != asOperator
 	id, err = s.Commit.AddAccount(ctx, a)
-	if err != nil || by != operatorClaim {
+	if err != nil || by != asOperator {
 		return id, notes, err
 	}
 	return id, notes, s.Addresses.approveAddress(ctx, id, a.Address)

@@ -54,7 +54,7 @@ func (s *Addresses) AddAddress(ctx context.Context, account, address string, ope
 		return nil, s.AddDomainAddress(ctx, i.ID, address)
 	}
 	if !isOwn(i, address) {
-		notes, err = s.checkClaim(ctx, claim{by: chooseClaimant(operator), address: address, account: i})
+		notes, err = s.checkRequest(ctx, addressRequest{by: chooseRequester(operator), address: address, account: i})
 		if err != nil {
 			return nil, err
 		}

@@ -95,7 +95,7 @@ func describeAlias(i lookup.AccountInfo, address string, x lookup.Alias) Alias {
 		Note:      x.Note,
 		Main:      address == i.Addresses[0],
 		Off:       x.Off,
-		Removable: x.Claimed,
+		Removable: x.Private,
 		Forward:   slices.Clone(x.Forward),
 	}
 }
@@ -122,9 +122,9 @@ func checkNote(note string) error {
 	return nil
 }
 
-// ClaimAlias gives a user a private alias, in lower case. Claiming an own address changes nothing. An
+// AddPrivateAlias gives a user a private alias, in lower case. Adding an own address changes nothing. An
 // address that is taken or reserved is mailstore.ErrExists.
-func (s *Addresses) ClaimAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
+func (s *Addresses) AddPrivateAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
 	local, domain, _ := lookup.SplitAddress(address)
 	_, key, err := lookup.CleanAddress(local, domain)
 	if err != nil {
@@ -135,9 +135,9 @@ func (s *Addresses) ClaimAlias(ctx context.Context, id mailstore.AccountID, addr
 	}
 	err = s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		if isOwn(c.Info, key) {
-			return checkRepeatedClaim(c.Aliases[key], note)
+			return checkRepeatedAlias(c.Aliases[key], note)
 		}
-		if _, err := s.checkClaim(ctx, claim{by: userClaim, address: address, account: c.Info}); err != nil {
+		if _, err := s.checkRequest(ctx, addressRequest{by: asUser, address: address, account: c.Info}); err != nil {
 			return err
 		}
 		if err := s.checkAliasLimits(c, key); err != nil {
@@ -145,7 +145,7 @@ func (s *Addresses) ClaimAlias(ctx context.Context, id mailstore.AccountID, addr
 		}
 		c.Add = key
 		c.Distinct = true
-		c.Aliases[key] = lookup.Alias{Note: note, Claimed: true}
+		c.Aliases[key] = lookup.Alias{Note: note, Private: true}
 		return nil
 	})
 	if errors.Is(err, mailstore.ErrExists) {
@@ -157,9 +157,9 @@ func (s *Addresses) ClaimAlias(ctx context.Context, id mailstore.AccountID, addr
 	return err
 }
 
-// checkRepeatedClaim returns an error if the account's alias differs from the one that a claim
+// checkRepeatedAlias returns an error if the account's alias differs from the one that a request
 // would make. A call is a repetition only if every field is the same (H26).
-func checkRepeatedClaim(a lookup.Alias, note string) error {
+func checkRepeatedAlias(a lookup.Alias, note string) error {
 	if a.Off {
 		return mailstore.NewError(mailstore.ErrNotPermitted,
 			"you have this address already, but it is switched off; switch it on in the list")
@@ -187,14 +187,14 @@ func (s *Addresses) checkAliasLimits(c *commit.AccountChange, address string) er
 	}
 
 	limit := s.Settings.findAliasLimit(allowed)
-	claimed := 0
+	private := 0
 	for _, x := range c.Aliases {
-		if x.Claimed {
-			claimed++
+		if x.Private {
+			private++
 		}
 	}
 	switch {
-	case claimed >= limit:
+	case private >= limit:
 		return mailstore.NewError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
 	case reservations >= limit+spareReservations && reservation.Account != c.Info.ID:
 		return mailstore.NewError(mailstore.ErrLimit,
@@ -221,7 +221,7 @@ func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, add
 			return err
 		}
 		staysOn := owner != id && (s.Settings.ReadPolicy().isReserved(key) || names.isPublished(key))
-		if !alias.Claimed && off != alias.Off && staysOn {
+		if !alias.Private && off != alias.Off && staysOn {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
 		return editAlias(c, address, &note, &off)
@@ -248,7 +248,7 @@ func editAlias(c *commit.AccountChange, address string, note *string, off *bool)
 	return checkNote(x.Note)
 }
 
-// ReleaseAlias removes an alias that the user made. It is reserved, so only this user can claim it
+// ReleaseAlias removes an alias that the user made. It is reserved, so only this user can have it
 // again. Removing it a second time succeeds during the reservation.
 func (s *Addresses) ReleaseAlias(ctx context.Context, id mailstore.AccountID, address string) error {
 	return s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
@@ -260,7 +260,7 @@ func (s *Addresses) ReleaseAlias(ctx context.Context, id mailstore.AccountID, ad
 			}
 			return err
 		}
-		if !c.Aliases[key].Claimed {
+		if !c.Aliases[key].Private {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can remove this address")
 		}
 		s.removeAlias(c, stored)

@@ -17,7 +17,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-func TestClaimRefusals(t *testing.T) {
+func TestPrivateAliasRefusals(t *testing.T) {
 	s := newShop(t)
 	s.Policy.Reserved, s.Policy.AliasDomains = []string{"CEO"}, []string{"open.example", "caught.example", "missing.example"}
 	for _, domain := range []string{"open.example", "caught.example", "customer.example"} {
@@ -33,7 +33,7 @@ func TestClaimRefusals(t *testing.T) {
 			if strings.HasSuffix(address, "@") {
 				address += "example.org"
 			}
-			if err := s.Addresses.ClaimAlias(s.ctx, s.Anna, address, ""); !errors.Is(err, want) || strings.Contains(err.Error(), "altmail") {
+			if err := s.Addresses.AddPrivateAlias(s.ctx, s.Anna, address, ""); !errors.Is(err, want) || strings.Contains(err.Error(), "altmail") {
 				t.Errorf("%s: %v, want %v", address, err, want)
 			}
 		}
@@ -51,9 +51,9 @@ func TestClaimRefusals(t *testing.T) {
 	_, _, err := s.Accounts.AddAccount(s.ctx, provision.NewAccount{Address: "webmaster@example.org", Password: []byte("correct horse")})
 	s.Is(err, mailstore.ErrNotPermitted)
 	s.SetTerms(anna, provision.TermsChange{Step: "read-only"})
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, "x@example.org", ""), mailstore.ErrReadOnly)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "x@example.org", ""), mailstore.ErrReadOnly)
 	s.Is(s.Accounts.SuspendAccount(s.ctx, bo, true), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "x@example.org", ""), mailstore.ErrSuspended)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "x@example.org", ""), mailstore.ErrSuspended)
 }
 
 // race runs two calls that have both read the directory before either commits, as at two nodes.
@@ -74,10 +74,10 @@ func (s *shop) race(first, second func() error) (errs [2]error) {
 	return errs
 }
 
-func TestClaimRaces(t *testing.T) {
+func TestPrivateAliasRaces(t *testing.T) {
 	s := newShop(t)
-	claim := func(id mailstore.AccountID, local string) func() error {
-		return func() error { return s.Addresses.ClaimAlias(s.ctx, id, local+"@example.org", "") }
+	add := func(id mailstore.AccountID, local string) func() error {
+		return func() error { return s.Addresses.AddPrivateAlias(s.ctx, id, local+"@example.org", "") }
 	}
 	expectOne := func(errs [2]error, refusal error) {
 		t.Helper()
@@ -85,51 +85,51 @@ func TestClaimRaces(t *testing.T) {
 			t.Fatalf("results %v, want one success and %v", errs, refusal)
 		}
 	}
-	expectOne(s.race(claim(s.Anna, "shop"), claim(s.Bo, "Shop")), mailstore.ErrExists)
+	expectOne(s.race(add(s.Anna, "shop"), add(s.Bo, "Shop")), mailstore.ErrExists)
 	s.Policy.Aliases = 1
-	expectOne(s.race(claim(s.Root, "one"), claim(s.Root, "two")), mailstore.ErrLimit)
+	expectOne(s.race(add(s.Root, "one"), add(s.Root, "two")), mailstore.ErrLimit)
 }
 
-// TestDifferentCallIsNoRepetition checks that a claim or rename is a repetition only if every field
+// TestDifferentCallIsNoRepetition checks that a new alias or a rename is a repetition only if every field
 // is the same (H26).
 func TestDifferentCallIsNoRepetition(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, "shoes"), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, "shoes"), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, "hats"), mailstore.ErrNotPermitted)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, "shoes"), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, "shoes"), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, "hats"), mailstore.ErrNotPermitted)
 	s.Is(s.Addresses.ChangeAlias(s.ctx, s.Anna, shop, "shoes", true), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, "shoes"), mailstore.ErrNotPermitted)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, "shoes"), mailstore.ErrNotPermitted)
 	s.Is(dropValue(s.Addresses.RenameAccount(s.ctx, provision.Rename{Old: anna, New: "Anna@example.org"})), mailstore.ErrBadName)
 }
 
 func TestReservations(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, "shoes"), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, "shoes"), nil)
 	s.Is(s.Addresses.SetOwnForward(s.ctx, s.Anna, shop, []string{"x@far.example"}), nil)
 	s.Is(errors.Join(s.Addresses.ReleaseAlias(s.ctx, s.Anna, shop), s.Addresses.ReleaseAlias(s.ctx, s.Anna, shop)), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, shop, ""), mailstore.ErrExists)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, shop, ""), mailstore.ErrExists)
 	s.Is(s.Commit.AddAddress(s.ctx, s.Bo, shop), mailstore.ErrExists)
 	_, _, err := s.Accounts.AddAccount(s.ctx, provision.NewAccount{Address: "SHOP@example.org", Password: []byte("correct horse"), Operator: true})
 	s.Is(err, mailstore.ErrExists)
 
 	for n := range s.Policy.Aliases + provision.SpareReservations - 1 {
 		address := fmt.Sprintf("loop%d@example.org", n)
-		s.Is(errors.Join(s.Addresses.ClaimAlias(s.ctx, s.Anna, address, ""), s.Addresses.ReleaseAlias(s.ctx, s.Anna, address)), nil)
+		s.Is(errors.Join(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, address, ""), s.Addresses.ReleaseAlias(s.ctx, s.Anna, address)), nil)
 	}
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, "more@example.org", ""), mailstore.ErrLimit)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "more@example.org", ""), mailstore.ErrLimit)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, ""), nil)
 	if got, err := s.Addresses.ListAliases(s.ctx, s.Anna); err != nil || fmt.Sprint(got[1:]) != "[{"+shop+"  false false true []}]" {
 		t.Errorf("the alias returns as %v, %v", got, err)
 	}
 	s.Is(dropValue(s.Addresses.ReleaseReservation(s.ctx, "loop0@example.org")), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "loop0@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "loop0@example.org", ""), nil)
 
 	s.AdvanceTime(364 * day)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "loop1@example.org", ""), mailstore.ErrExists)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "loop1@example.org", ""), mailstore.ErrExists)
 	s.AdvanceTime(day + day/2)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "loop1@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "loop1@example.org", ""), nil)
 	for driver := s.Commit.NewDriver(); driver.Step(s.ctx); {
 	}
 	if n, err := s.Lookup.CountReservations(s.Anna); err != nil || n != 0 {
@@ -140,7 +140,7 @@ func TestReservations(t *testing.T) {
 func TestCatchAllGetsNothingOfOthers(t *testing.T) {
 	s := newShop(t)
 	for _, local := range []string{"off", "held"} {
-		s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, local+"@example.org", ""), nil)
+		s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, local+"@example.org", ""), nil)
 	}
 	s.Is(errors.Join(s.Addresses.ChangeAlias(s.ctx, s.Anna, "off@example.org", "", true), s.Addresses.ReleaseAlias(s.ctx, s.Anna, "held@example.org")), nil)
 	s.Is(s.Commit.AddAddress(s.ctx, s.Root, "*@example.org"), nil)
@@ -182,7 +182,7 @@ func TestRename(t *testing.T) {
 	if names, err := s.Store.Open(s.Bo).Subscriptions(); err != nil || !slices.Contains(names, "Other Users/"+last+"/INBOX") {
 		t.Errorf("subscriptions %q, %v", names, err)
 	}
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, next, ""), mailstore.ErrExists)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, next, ""), mailstore.ErrExists)
 }
 
 func TestPlanForbidsForwarding(t *testing.T) {
@@ -206,7 +206,7 @@ func TestRepeatedRenameEndsTheOldRules(t *testing.T) {
 	s.FailOnce(1)
 	s.Is(dropValue(s.Addresses.RenameAccount(s.ctx, r)), cluster.ErrUnavailable)
 	s.Is(dropValue(s.Addresses.RenameAccount(s.ctx, r)), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, anna, ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, anna, ""), nil)
 	if may, err := s.Lookup.MaySendAs(s.ctx, s.Bo, anna); err != nil || may {
 		t.Errorf("the sender came back with the address: %v, %v", may, err)
 	}
@@ -235,7 +235,7 @@ func TestAliasChangesAreOneCommit(t *testing.T) {
 			t.Errorf("%s forwards to %q, error %v", address, targets, err)
 		}
 	}
-	inOneCommit("claim", func() error { return s.Addresses.ClaimAlias(s.ctx, s.Anna, alias, "") })
+	inOneCommit("add", func() error { return s.Addresses.AddPrivateAlias(s.ctx, s.Anna, alias, "") })
 	inOneCommit("forward", func() error { return s.Addresses.SetForward(s.ctx, alias, []string{target}) })
 	inOneCommit("note", func() error { return s.Addresses.ChangeAlias(s.ctx, s.Anna, alias, "a shop", false) })
 	expectTargets(alias, 1)

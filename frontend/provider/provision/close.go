@@ -21,7 +21,7 @@ type Closures struct {
 	Directory     *Directory
 	Notifier      *Notifier
 	Plans         *Plans
-	Terms         *Terms
+	Terms         *TermsService
 	Preservations *Preservations
 
 	pending pendingAccounts

@@ -20,7 +20,7 @@ func TestRecordFormats(t *testing.T) {
 			SignUp:  signUpPassword, Inviter: "t", SuspendedByToken: true, FormerUndelete: lookup.FormerUndelete{Keep: 3, Until: at},
 		},
 		lookup.Plan{Quota: 1, Aliases: 2, Recipients: 3, NewRecipients: 4, Undelete: 5, Forwarding: true, Redirects: true},
-		lookup.Alias{Note: "n", Off: true, Claimed: true, Approved: true, Published: true},
+		lookup.Alias{Note: "n", Off: true, Private: true, Approved: true, Published: true},
 		BroadcastProgress{Broadcast{"s", "t", "p", "d"}, "id", at, at, []mailstore.AccountID{1}, 2},
 		Heartbeat{At: at, Outages: 1, StripeSilent: true},
 		lookup.Terms{

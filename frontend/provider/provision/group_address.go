@@ -16,8 +16,8 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// Group describes a group address.
-type Group struct {
+// GroupAddress describes a group address.
+type GroupAddress struct {
 	Address string
 	Members []string // their main addresses, sorted
 	// Inactive has those of Members that get no mail, because they are closed or their mail is deferred.
@@ -158,7 +158,7 @@ func (s *Addresses) findGroupAlias(key string, members []mailstore.AccountID) (m
 		return 0, err
 	}
 	main := s.Lookup.NameAccount(holder.ID)
-	isPlain := !alias.Claimed && len(alias.Forward) == 0 && len(alias.Senders) == 0
+	isPlain := !alias.Private && len(alias.Forward) == 0 && len(alias.Senders) == 0
 	if !isPlain || isSameAddress(main, key) || !slices.Contains(members, holder.ID) {
 		return 0, mailstore.NewError(mailstore.ErrExists, "%s belongs to the account %s already; "+
 			"a group can only replace an alias that you gave to one of its members, without forwards or other senders", key, main)
@@ -218,7 +218,7 @@ func (s *Addresses) explainGroup(address string, operator bool) error {
 }
 
 // ListGroups returns all groups by address, with all acknowledged changes applied.
-func (s *Addresses) ListGroups(ctx context.Context) ([]Group, error) {
+func (s *Addresses) ListGroups(ctx context.Context) ([]GroupAddress, error) {
 	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return nil, err
 	}
@@ -226,7 +226,7 @@ func (s *Addresses) ListGroups(ctx context.Context) ([]Group, error) {
 	if err != nil {
 		return nil, err
 	}
-	groups := make([]Group, len(stored))
+	groups := make([]GroupAddress, len(stored))
 	for i, g := range stored {
 		groups[i], err = s.describeGroup(g)
 		if err != nil {
@@ -252,24 +252,24 @@ func (s *Addresses) ListGroupWarnings() []condition.Condition {
 }
 
 // ReadGroup returns one group as this node knows it, or mailstore.ErrNoAddress.
-func (s *Addresses) ReadGroup(address string) (Group, error) {
+func (s *Addresses) ReadGroup(address string) (GroupAddress, error) {
 	g, err := s.Lookup.FindGroup(address)
 	if err != nil {
-		return Group{}, err
+		return GroupAddress{}, err
 	}
 	if !g.Exists() {
-		return Group{}, refuseUnknownGroup(address)
+		return GroupAddress{}, refuseUnknownGroup(address)
 	}
 	return s.describeGroup(g)
 }
 
-func (s *Addresses) describeGroup(g lookup.GroupAddress) (Group, error) {
+func (s *Addresses) describeGroup(g lookup.GroupAddress) (GroupAddress, error) {
 	members, err := s.Lookup.ListMembers(g)
 	if err != nil {
-		return Group{}, err
+		return GroupAddress{}, err
 	}
 	slices.SortFunc(members, func(a, b lookup.Target) int { return strings.Compare(a.Address, b.Address) })
-	out := Group{Address: g.Address, MembersSend: g.MembersSend}
+	out := GroupAddress{Address: g.Address, MembersSend: g.MembersSend}
 	for _, m := range members {
 		out.Members = append(out.Members, m.Address)
 		if m.Step >= lookup.StepDeferred {

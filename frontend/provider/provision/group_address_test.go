@@ -40,7 +40,7 @@ func TestGroupAddressCannotBeTaken(t *testing.T) {
 	s.Is(s.Addresses.RemoveGroup(s.ctx, crew), nil)
 	expectKept()
 	s.AdvanceTime(2 * time.Hour)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, crew, ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, crew, ""), nil)
 }
 
 func TestWhoSendsAsGroup(t *testing.T) {
@@ -65,7 +65,7 @@ func TestRefusedGroups(t *testing.T) {
 	s := newShop(t)
 	s.Policy.Reservation = time.Hour
 	s.Is(s.Addresses.SetGroup(s.ctx, crew, []string{anna}, nil), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, "hidden@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "hidden@example.org", ""), nil)
 	s.Is(s.Commit.AddAddress(s.ctx, s.Bo, "former@example.org"), nil)
 	s.Is(s.Addresses.RemoveAddress(s.ctx, "former@example.org"), nil)
 	s.Is(s.Commit.AddDomain(s.ctx, "firm.example"), nil)

@@ -66,7 +66,7 @@ func (s *Addresses) readHolding(names providerNames, id mailstore.AccountID, add
 	byToken := t.SignUp == signUpPassword || t.Inviter != ""
 	return holding{
 		address:    address,
-		byCustomer: alias.Claimed || t.IsPending() || byToken || isBilled,
+		byCustomer: alias.Private || t.IsPending() || byToken || isBilled,
 		isApproved: alias.Approved && (alias.Published || !names.isPublished(address)),
 	}, nil
 }

@@ -17,7 +17,7 @@ func TestNamesOfAMovingDomainAreNotFree(t *testing.T) {
 		const unmoved = "olle@example.org"
 		_, err := s.Domains.SetLocation(ctx, "example.org", location)
 		s.Is(err, nil)
-		s.Is(s.Addresses.ClaimAlias(ctx, s.Anna, unmoved, ""), mailstore.ErrNotPermitted)
+		s.Is(s.Addresses.AddPrivateAlias(ctx, s.Anna, unmoved, ""), mailstore.ErrNotPermitted)
 		_, _, err = s.Accounts.AddAccount(ctx, provision.NewAccount{Address: unmoved, Invite: true})
 		s.Is(err, mailstore.ErrNotPermitted)
 		if offered, err := s.SignUps.ListSignUpDomains(); err != nil || len(offered) > 0 {

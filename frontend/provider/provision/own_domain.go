@@ -26,7 +26,7 @@ func ListDomainAddresses(i lookup.AccountInfo, domain string) []string {
 
 // refuseOwnedDomain returns an error if an address is in a customer's domain. Such a domain can change
 // hands, so it holds no main address, and none of another account.
-func (s *Addresses) refuseOwnedDomain(c claim) error {
+func (s *Addresses) refuseOwnedDomain(c addressRequest) error {
 	domain := lookup.RecipientDomain(c.address)
 	owner, err := s.Lookup.FindDomainOwner(domain)
 	switch {
@@ -34,7 +34,7 @@ func (s *Addresses) refuseOwnedDomain(c claim) error {
 		return err
 	case c.by.isOperator():
 		return s.Domains.RefuseOwned(domain)
-	case c.by == userClaim && owner == c.account.ID:
+	case c.by == asUser && owner == c.account.ID:
 		return mailstore.NewError(mailstore.ErrNotPermitted, "add this address on the page for your domains")
 	}
 	return mailstore.NewError(mailstore.ErrNotPermitted, unavailable)

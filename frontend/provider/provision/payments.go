@@ -22,7 +22,7 @@ type Booking struct {
 	Plans   lookup.Plans
 	Now     time.Time
 
-	rules  *Terms
+	rules  *TermsService
 	change *commit.AccountChange
 }
 
@@ -31,7 +31,7 @@ func findEntitlement(t lookup.Terms) ledger.Entitlement {
 }
 
 // CorrectTerms applies a change by the operator or an API token, and records it in the ledger. Its
-// errors are those of Terms.SetTerms.
+// errors are those of TermsService.SetTerms.
 func (b *Booking) CorrectTerms(ch TermsChange) error {
 	before := findEntitlement(*b.Terms)
 	if err := b.rules.editAccount(b.change, ch); err != nil {
@@ -51,7 +51,7 @@ func (b *Booking) CorrectTerms(ch TermsChange) error {
 // ChangeLedger commits an edit of an account's ledger together with the terms that follow, and returns
 // those. Like an edit of commit.Writer.ChangeAccount, it may run more than once. A concealed account is
 // mailstore.ErrNoAccount, as an erased one.
-func (s *Terms) ChangeLedger(ctx context.Context, id mailstore.AccountID, edit func(*Booking) error) (t lookup.Terms, err error) {
+func (s *TermsService) ChangeLedger(ctx context.Context, id mailstore.AccountID, edit func(*Booking) error) (t lookup.Terms, err error) {
 	err = s.Directory.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 		if c.Terms.Closure.Concealed {
 			return mailstore.ErrNoAccount
@@ -65,7 +65,7 @@ func (s *Terms) ChangeLedger(ctx context.Context, id mailstore.AccountID, edit f
 
 // correctAccount is Booking.CorrectTerms for any account. One that Stripe cannot pay for needs no
 // ledger, and damage must not keep the operator from recording a payment.
-func (s *Terms) correctAccount(c *commit.AccountChange, ch TermsChange) error {
+func (s *TermsService) correctAccount(c *commit.AccountChange, ch TermsChange) error {
 	isOn, err := s.Settings.IsBillingOn()
 	if err != nil {
 		return err
@@ -83,7 +83,7 @@ func (s *Terms) correctAccount(c *commit.AccountChange, ch TermsChange) error {
 }
 
 // editLedger is the one way to change a ledger.
-func (s *Terms) editLedger(c *commit.AccountChange, edit func(*Booking) error) error {
+func (s *TermsService) editLedger(c *commit.AccountChange, edit func(*Booking) error) error {
 	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	if err != nil {
 		return err

@@ -47,13 +47,13 @@ func TestOtherNamesStayFree(t *testing.T) {
 	s.Is(s.listWays()["import"]("faktura@firm.example"), nil)
 }
 
-func TestClaimWaitsForTheSettings(t *testing.T) {
+func TestRequestWaitsForTheSettings(t *testing.T) {
 	s := newShop(t)
 	s.Settings.SyncPolicy = func(context.Context) error {
 		s.Policy.Contact = "desk@example.org"
 		return nil
 	}
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "desk@example.org", ""), mailstore.ErrNotPermitted)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "desk@example.org", ""), mailstore.ErrNotPermitted)
 }
 
 // expectHeld checks which addresses the status reports.
@@ -95,7 +95,7 @@ func TestHolderIsReportedUntilApproved(t *testing.T) {
 func TestHolderIsReportedUntilRemoved(t *testing.T) {
 	s := newShop(t)
 	const alias, pending = "fjord@example.org", "faktura@example.org"
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, alias, ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, alias, ""), nil)
 	signUp := commit.AddAccount{Address: pending, Password: goodPassword}
 	signUp.Terms.Closure.By = lookup.ClosedBySignUp
 	s.Is(dropValue(s.Commit.AddAccount(s.ctx, signUp)), nil)
@@ -109,7 +109,7 @@ func TestHolderIsReportedUntilRemoved(t *testing.T) {
 	}
 
 	s.Is(s.Addresses.RemoveAddress(s.ctx, alias), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, alias, ""), mailstore.ErrNotPermitted)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, alias, ""), mailstore.ErrNotPermitted)
 	s.expectHeld(pending)
 	s.Is(dropValue(s.Closures.EraseAccount(s.ctx, pending)), nil)
 	s.expectHeld("")
@@ -119,7 +119,7 @@ func TestOperatorsChoiceIsNotReported(t *testing.T) {
 	s := newShop(t)
 	paid := provision.TermsChange{PaidUntil: "2099-01-01"}
 	s.SetTerms(bo, paid)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Root, "watch@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Root, "watch@example.org", ""), nil)
 	s.Policy.Provider.SupportURL = "mailto:desk@example.org"
 	s.Policy.Contact = "watch@example.org"
 	s.Is(dropValue(s.Addresses.AddAddress(s.ctx, anna, "desk@example.org", true)), nil)

@@ -73,7 +73,7 @@ type Rules struct {
 	Notifier      *Notifier
 	Plans         *Plans
 	Broadcasts    *Broadcasts
-	Terms         *Terms
+	Terms         *TermsService
 	Addresses     *Addresses
 	Accounts      *Accounts
 	SignUps       *SignUps
@@ -115,7 +115,7 @@ func New(c Config) *Rules {
 		Notifier:  r.Notifier,
 		Plans:     r.Plans,
 	}
-	r.Terms = &Terms{
+	r.Terms = &TermsService{
 		Lookup:    c.Lookup,
 		Commit:    c.Commit,
 		Settings:  r.Settings,

@@ -97,7 +97,7 @@ func (s *Addresses) findRenamed(ctx context.Context, r Rename) (lookup.AccountIn
 func (s *Addresses) changeMain(
 	ctx context.Context, c *commit.AccountChange, visible lookup.AccountInfo, r Rename,
 ) (notes []string, err error) {
-	if err := s.refuseOwnedDomain(claim{by: chooseClaimant(r.Operator), address: r.New}); err != nil {
+	if err := s.refuseOwnedDomain(addressRequest{by: chooseRequester(r.Operator), address: r.New}); err != nil {
 		return nil, err
 	}
 	old := c.Info.Addresses[0]
@@ -108,12 +108,12 @@ func (s *Addresses) changeMain(
 	if _, key, err := findOwn(visible, r.New); err == nil { // an alias becomes the main address
 		alias := c.Aliases[key]
 		alias.Off = false
-		alias.Claimed = false
+		alias.Private = false
 		c.Aliases[key] = alias
 		return nil, nil
 	}
 
-	notes, err = s.checkClaim(ctx, claim{by: chooseClaimant(r.Operator), address: r.New, account: visible})
+	notes, err = s.checkRequest(ctx, addressRequest{by: chooseRequester(r.Operator), address: r.New, account: visible})
 	if err != nil {
 		return nil, err
 	}

@@ -157,7 +157,7 @@ func (s *SignUps) AddPendingAccount(ctx context.Context, n SignUp) (mailstore.Ac
 	if err := s.checkPendingLimits(all, n.Remote); err != nil {
 		return 0, err
 	}
-	_, err = s.Addresses.checkClaim(ctx, claim{by: strangerClaim, address: add.Address})
+	_, err = s.Addresses.checkRequest(ctx, addressRequest{by: asStranger, address: add.Address})
 	if err != nil {
 		return 0, hideRefusal(err)
 	}

@@ -28,7 +28,7 @@ type Standing struct {
 }
 
 // ReadStanding returns the standing of a user's account.
-func (s *Terms) ReadStanding(ctx context.Context, id mailstore.AccountID) (Standing, error) {
+func (s *TermsService) ReadStanding(ctx context.Context, id mailstore.AccountID) (Standing, error) {
 	a, _, err := s.Directory.openOwn(ctx, id)
 	if err != nil {
 		return Standing{}, err
@@ -38,7 +38,7 @@ func (s *Terms) ReadStanding(ctx context.Context, id mailstore.AccountID) (Stand
 
 // DescribeStanding is ReadStanding from this node's state, whatever the account's status. With an
 // error it also returns what it could read.
-func (s *Terms) DescribeStanding(a *lookup.Account) (Standing, error) {
+func (s *TermsService) DescribeStanding(a *lookup.Account) (Standing, error) {
 	t, termsErr := a.ReadTerms()
 	allowed, err := a.ReadAllowance()
 	out := Standing{
@@ -75,7 +75,7 @@ type Outlook struct {
 }
 
 // findOutlook returns the next automatic step of an account, from this node's state.
-func (s *Terms) findOutlook(now Situation, i lookup.AccountInfo, t lookup.Terms) Outlook {
+func (s *TermsService) findOutlook(now Situation, i lookup.AccountInfo, t lookup.Terms) Outlook {
 	var out Outlook
 	due := t.Closure.Erasure
 	if t.Closure.By != "" {
@@ -116,7 +116,7 @@ func (s *Terms) findOutlook(now Situation, i lookup.AccountInfo, t lookup.Terms)
 }
 
 // isUnpaid reports whether an account has reached a step of non-payment, or the first one is due.
-func (s *Terms) isUnpaid(now Situation, id mailstore.AccountID, t lookup.Terms) bool {
+func (s *TermsService) isUnpaid(now Situation, id mailstore.AccountID, t lookup.Terms) bool {
 	if t.FindStep() != lookup.StepNone {
 		return t.Unpaid.Step != lookup.StepNone
 	}

@@ -15,8 +15,8 @@ const None = "none"
 
 const maxCustomer = 100 // bytes
 
-// Terms holds the rules for an account's plan, its paid time and the steps of non-payment.
-type Terms struct {
+// TermsService holds the rules for an account's plan, its paid time and the steps of non-payment.
+type TermsService struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 
@@ -41,7 +41,7 @@ type TermsChange struct {
 
 // editTerms applies a change to an account's terms and quota, wholly or not at all (H26). The
 // directory is up to date.
-func (s *Terms) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
+func (s *TermsService) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
 	if !ch.OnlyLater {
 		return s.applyTermsChange(ch, t, quota)
 	}
@@ -82,7 +82,7 @@ func ParsePaidUntil(text string) (time.Time, error) {
 }
 
 // applyTermsChange is editTerms without OnlyLater.
-func (s *Terms) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64) error {
+func (s *TermsService) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64) error {
 	if ch.Plan == None {
 		t.Plan = ""
 		t.Copied = lookup.Copied{}
@@ -121,7 +121,7 @@ func (s *Terms) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64)
 
 // enterNamedStep is enterStep for TermsChange.Step. A pending account takes no step, because the end of
 // one would open it without a last paid day.
-func (s *Terms) enterNamedStep(t *lookup.Terms, name string) error {
+func (s *TermsService) enterNamedStep(t *lookup.Terms, name string) error {
 	if t.IsPending() && name != None {
 		return newPendingError("ADDRESS")
 	}
@@ -137,7 +137,7 @@ func (s *Terms) enterNamedStep(t *lookup.Terms, name string) error {
 
 // recordPayment sets the last paid day. Another day ends all steps of non-payment, and opens a pending
 // account. A close by the operator or the user stays, but an account that is paid for afterwards is not erased.
-func (s *Terms) recordPayment(t *lookup.Terms, day time.Time) {
+func (s *TermsService) recordPayment(t *lookup.Terms, day time.Time) {
 	if day.Equal(t.PaidUntil) {
 		return
 	}
@@ -155,7 +155,7 @@ func (s *Terms) recordPayment(t *lookup.Terms, day time.Time) {
 
 // enterStep moves an account to a step of non-payment, which is yet to be announced. It leaves a
 // close by the operator or the user as it is.
-func (s *Terms) enterStep(t *lookup.Terms, step lookup.Step) {
+func (s *TermsService) enterStep(t *lookup.Terms, step lookup.Step) {
 	if t.Unpaid.Step == step {
 		return
 	}
@@ -172,7 +172,7 @@ func (s *Terms) enterStep(t *lookup.Terms, step lookup.Step) {
 
 // SetTerms changes an account's terms. Another plan replaces the quota. Another paid-until date
 // ends all steps of non-payment.
-func (s *Terms) SetTerms(ctx context.Context, address string, ch TermsChange) (notes []string, err error) {
+func (s *TermsService) SetTerms(ctx context.Context, address string, ch TermsChange) (notes []string, err error) {
 	err = s.Directory.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		former, t, err := s.commitTerms(ctx, id, ch)
 		if err != nil {
@@ -203,7 +203,7 @@ func (s *Terms) SetTerms(ctx context.Context, address string, ch TermsChange) (n
 }
 
 // commitTerms commits a change of an account's terms, and returns the former and the new ones.
-func (s *Terms) commitTerms(ctx context.Context, id mailstore.AccountID, ch TermsChange) (former, t lookup.Terms, err error) {
+func (s *TermsService) commitTerms(ctx context.Context, id mailstore.AccountID, ch TermsChange) (former, t lookup.Terms, err error) {
 	err = s.Directory.changeAccount(ctx, id, func(c *commit.AccountChange) error {
 		former = c.Terms
 		err := s.correctAccount(c, ch)
@@ -214,7 +214,7 @@ func (s *Terms) commitTerms(ctx context.Context, id mailstore.AccountID, ch Term
 }
 
 // editAccount is editTerms for an existing account.
-func (s *Terms) editAccount(c *commit.AccountChange, ch TermsChange) error {
+func (s *TermsService) editAccount(c *commit.AccountChange, ch TermsChange) error {
 	former := c.Terms
 	if err := s.editTerms(ch, &c.Terms, &c.QuotaBytes); err != nil {
 		return err
@@ -231,7 +231,7 @@ func (s *Terms) editAccount(c *commit.AccountChange, ch TermsChange) error {
 }
 
 // findFormerUndelete returns the undelete time that outlasts a change of the plan, if any.
-func (s *Terms) findFormerUndelete(before, after lookup.Terms, byToken bool) lookup.FormerUndelete {
+func (s *TermsService) findFormerUndelete(before, after lookup.Terms, byToken bool) lookup.FormerUndelete {
 	keep := max(before.Copied.Undelete, before.FormerUndelete.Keep)
 	if !byToken || keep <= after.Copied.Undelete {
 		return lookup.FormerUndelete{}
@@ -241,7 +241,7 @@ func (s *Terms) findFormerUndelete(before, after lookup.Terms, byToken bool) loo
 
 // EndFormerUndelete lets the undelete time of an account's plan apply once that is due and erasure
 // is not paused. It returns when to look again, or zero.
-func (s *Terms) EndFormerUndelete(
+func (s *TermsService) EndFormerUndelete(
 	ctx context.Context, now Situation, id mailstore.AccountID, former lookup.FormerUndelete,
 ) (due time.Time, err error) {
 	if former.Keep == 0 || now.Pause != "" {
@@ -259,7 +259,7 @@ func (s *Terms) EndFormerUndelete(
 }
 
 // listDateNotes warns the operator of a last paid day that is in the past.
-func (s *Terms) listDateNotes(t lookup.Terms) []string {
+func (s *TermsService) listDateNotes(t lookup.Terms) []string {
 	now, _ := s.Settings.ReadClock()
 	if !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
 		return []string{"! " + t.PaidUntil.Format(time.DateOnly) +
@@ -277,7 +277,7 @@ const (
 
 // recordClosure closes an account in its terms. The sweep announces that. A second close keeps the
 // time of erasure, but a payment no longer undoes it.
-func (s *Terms) recordClosure(t *lookup.Terms, by string) {
+func (s *TermsService) recordClosure(t *lookup.Terms, by string) {
 	switch t.Closure.By {
 	case "", lookup.ClosedBySignUp:
 		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}

@@ -23,7 +23,7 @@ const renewalGrace = 3 * 24 * time.Hour
 
 // findSchedule returns the schedule for an account. One that renews by itself is reminded only when its
 // payment is late, but well before the first restriction. A reminder that was mailed earlier stays in force.
-func (s *Terms) findSchedule(t lookup.Terms) Schedule {
+func (s *TermsService) findSchedule(t lookup.Terms) Schedule {
 	c := s.Settings.ReadPolicy().Schedule
 	announced := t.Unpaid.Announced
 	wasRemindedEarly := t.Unpaid.Step == lookup.StepReminder && !announced.IsZero() && announced.Before(findPaidEnd(t))
@@ -80,7 +80,7 @@ func (c Schedule) findNext(step lookup.Step, paidEnd, announced time.Time) (look
 
 // findNextStep returns an account's next step of non-payment and its time, or StepNone. It is never
 // earlier than the user was told.
-func (s *Terms) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Time) (lookup.Step, time.Time) {
+func (s *TermsService) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Time) (lookup.Step, time.Time) {
 	if t.PaidUntil.IsZero() {
 		return lookup.StepNone, time.Time{}
 	}
@@ -101,7 +101,7 @@ func (s *Terms) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Ti
 // SweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause of
 // erasure stops that, and so does a suspension, whose user could not read the mail. No automatic
 // step is taken unannounced (H25). It returns when to look again, or zero.
-func (s *Terms) SweepUnpaid(
+func (s *TermsService) SweepUnpaid(
 	ctx context.Context, now Situation, id mailstore.AccountID, t lookup.Terms,
 ) (due time.Time, err error) {
 	before := t.Unpaid
@@ -149,7 +149,7 @@ func restartStep(t *lookup.Terms) {
 
 // advanceStep makes the change that is due in the terms of an account, if there is one.
 // Otherwise it returns when the next is due, or zero.
-func (s *Terms) advanceStep(now Situation, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
+func (s *TermsService) advanceStep(now Situation, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
 	u := t.Unpaid
 	next, at := s.findNextStep(id, *t, now.WaitStart)
 	hasStep := u.Step != lookup.StepNone
@@ -177,7 +177,7 @@ func (s *Terms) advanceStep(now Situation, id mailstore.AccountID, t *lookup.Ter
 
 // announceStep mails an account's step of non-payment to its user, unless that is done. The wait
 // for the next step begins only then. The sweep announces a close, to the operator too.
-func (s *Terms) announceStep(ctx context.Context, id mailstore.AccountID) error {
+func (s *TermsService) announceStep(ctx context.Context, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		u := &c.Terms.Unpaid
 		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
@@ -218,7 +218,7 @@ var stepTexts = [...]struct{ subject, effect string }{
 }
 
 // composeStep returns the mail for terms whose step is being announced.
-func (s *Terms) composeStep(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
+func (s *TermsService) composeStep(a *lookup.Account, t lookup.Terms) (subject, text string, err error) {
 	zone, err := a.FindTimeZone()
 	if err != nil {
 		return "", "", err

@@ -46,7 +46,7 @@ type Sweeper struct {
 	Notifier      *provision.Notifier
 	Plans         *provision.Plans
 	Broadcasts    *provision.Broadcasts
-	Terms         *provision.Terms
+	Terms         *provision.TermsService
 	SignUps       *provision.SignUps
 	Preservations *provision.Preservations
 	Closures      *provision.Closures

@@ -310,7 +310,7 @@ func TestMissingPlanAllowsNothingNew(t *testing.T) {
 	if got, err := s.Store.Open(s.Anna).ReadAllowance(); err != nil || !reflect.DeepEqual(got.Plan, lookup.Plan{Undelete: day}) {
 		t.Errorf("allowance %+v, %v", got, err)
 	}
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, "x@example.org", ""), mailstore.ErrLimit)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "x@example.org", ""), mailstore.ErrLimit)
 }
 
 // The operator's whole command runs before each of the token's proposals in turn.

@@ -58,8 +58,8 @@ func TestRefusalAtTheBackupHost(t *testing.T) {
 	}
 }
 
-// The claim for the first host's dot has expired when the second host is ready.
-func TestSecondDotRenewsTheClaim(t *testing.T) {
+// The permit for the first host's dot has expired when the second host is ready.
+func TestSecondDotRenewsThePermit(t *testing.T) {
 	for _, c := range []struct {
 		renewal  error
 		messages int
@@ -70,10 +70,10 @@ func TestSecondDotRenewsTheClaim(t *testing.T) {
 		a.encodeAddresses()
 		for target := range a.targets(t.Context()) {
 			a.tryTarget(t.Context(), target)
-			a.claim.deadline = time.Time{}
-			m.Claim = func(context.Context) error { return c.renewal }
+			a.permit.deadline = time.Time{}
+			m.RequestPermit = func(context.Context) error { return c.renewal }
 		}
-		a.claim.cancel()
+		a.permit.cancel()
 		w.received(1, c.messages)
 	}
 }
@@ -99,7 +99,7 @@ func TestTimeLimitSparesTheReplyToTheDot(t *testing.T) {
 		return ""
 	}}), mail(hello, "a")
 	w.client().limit.attempt = 500 * time.Millisecond
-	m.Claim = func(ctx context.Context) error { late <- ctx; return nil } // ctx ends with the limit
+	m.RequestPermit = func(ctx context.Context) error { late <- ctx; return nil } // ctx ends with the limit
 	if got := summary(w.sendContext(t.Context(), m)); got != "2.0.0" && len(w.mx[0].seen(&w.mx[0].messages)) > 0 {
 		t.Error(got)
 	}

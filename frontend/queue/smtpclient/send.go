@@ -38,7 +38,7 @@ type attempt struct {
 	policyErr   error
 	askedPolicy bool
 
-	claim    *claim
+	permit   *permit
 	deadline time.Time
 	last     target // of the last transaction
 	refusals int
@@ -66,9 +66,9 @@ func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 	limited, cancel := context.WithDeadline(ctx, a.deadline)
 	defer cancel()
 	a.tryTargets(limited)
-	if a.claim != nil {
-		a.claim.cancel()
-		<-a.claim.done
+	if a.permit != nil {
+		a.permit.cancel()
+		<-a.permit.done
 	}
 	if len(a.pending) > 0 {
 		a.explainPending(ctx, limited)

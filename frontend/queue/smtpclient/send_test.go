@@ -191,7 +191,7 @@ func TestPipelining(t *testing.T) {
 
 	w = newWorld(t, script{offers: "PIPELINING", replies: replies{"RCPT": "550 5.1.1 no"}})
 	m := mail(hello, "a")
-	m.Claim = nil // a lone dot needs none
+	m.RequestPermit = nil // a lone dot needs none
 	w.expect(m, "5.1.1")
 	if got := w.mx[0].seen(&w.mx[0].messages); !slices.Equal(got, []string{""}) {
 		t.Errorf("354 without recipients got %q", got)
@@ -251,17 +251,17 @@ func TestConcurrentSends(t *testing.T) {
 	}
 }
 
-func TestNoDotWithoutClaim(t *testing.T) {
+func TestNoDotWithoutPermit(t *testing.T) {
 	for name, change := range map[string]func(*world, *Message, context.CancelFunc){
 		"refused": func(_ *world, m *Message, _ context.CancelFunc) {
-			m.Claim = func(context.Context) error { return errors.New("taken") }
+			m.RequestPermit = func(context.Context) error { return errors.New("taken") }
 		},
 		"late": func(w *world, m *Message, _ context.CancelFunc) {
-			w.client().limit.claim = time.Millisecond
-			m.Claim = func(ctx context.Context) error { <-ctx.Done(); return nil }
+			w.client().limit.permit = time.Millisecond
+			m.RequestPermit = func(ctx context.Context) error { <-ctx.Done(); return nil }
 		},
 		"cancelled": func(_ *world, m *Message, cancel context.CancelFunc) {
-			m.Claim = func(context.Context) error { cancel(); return nil }
+			m.RequestPermit = func(context.Context) error { cancel(); return nil }
 		},
 		"unreadable": func(_ *world, m *Message, _ context.CancelFunc) {
 			m.Open = func() (io.ReadCloser, error) {
@@ -299,16 +299,16 @@ func (r countingReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// A claim at the start of a large message would expire on a slow link.
-func TestClaimStartsNearTheEnd(t *testing.T) {
+// A permit at the start of a large message would expire on a slow link.
+func TestPermitStartsNearTheEnd(t *testing.T) {
 	body := strings.Repeat(hello, 50000)
 	w, m := newWorld(t, script{}), mail(body, "a")
 	var read atomic.Int64
 	m.Open = func() (io.ReadCloser, error) {
 		return io.NopCloser(countingReader{strings.NewReader(body), &read}), nil
 	}
-	m.Claim = func(context.Context) error {
-		if left := m.Size - read.Load(); left > claimAhead {
+	m.RequestPermit = func(context.Context) error {
+		if left := m.Size - read.Load(); left > permitAhead {
 			return fmt.Errorf("%d bytes are left", left)
 		}
 		return nil

@@ -276,8 +276,8 @@ const hello = "Subject: hello\r\n\r\ntext\r\n"
 func mail(body string, users ...string) *Message {
 	m := &Message{
 		From: "me@example.org", Size: int64(len(body)),
-		Open:  func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewBufferString(body)), nil },
-		Claim: func(context.Context) error { return nil },
+		Open:          func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewBufferString(body)), nil },
+		RequestPermit: func(context.Context) error { return nil },
 	}
 	for _, u := range users {
 		m.To = append(m.To, Recipient{Address: u + "@example.net"})

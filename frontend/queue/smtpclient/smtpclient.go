@@ -80,11 +80,11 @@ type Message struct {
 
 	// Open returns the message without dot-stuffing. Send may call it again for another host.
 	Open func() (io.ReadCloser, error)
-	// Claim asks for permission to complete the delivery. Send calls it while the end of the
+	// RequestPermit asks for permission to complete the delivery. Send calls it while the end of the
 	// body is on its way, and waits for it to return. A final dot goes out only if the last
 	// call returned nil, and within a tenth of ReplyTimeout from the start of that call.
 	// Send calls it again to renew the permission, but never after an unanswered dot.
-	Claim func(context.Context) error
+	RequestPermit func(context.Context) error
 }
 
 // Outcome is the result of Send.
@@ -164,7 +164,7 @@ type Client struct {
 
 // timeouts are those of RFC 5321 section 4.5.3.2 if dot is 10 minutes.
 type timeouts struct {
-	connect, command, data, block, dot, claim time.Duration
+	connect, command, data, block, dot, permit time.Duration
 	// attempt ends an attempt that is not waiting for the reply to a dot. With that wait, an
 	// attempt takes less than seven times dot.
 	attempt time.Duration
@@ -181,7 +181,7 @@ func newTimeouts(dot time.Duration) timeouts {
 		data:    max(dot/5, floor),
 		block:   max(dot*3/10, floor),
 		dot:     dot,
-		claim:   dot / 10,
+		permit:  dot / 10,
 		attempt: dot * 23 / 4,
 		tarpit:  dot / 2,
 		reserve: dot * 3 / 2,

@@ -18,9 +18,9 @@ const (
 	// fit the TCP window, so the two sides cannot block each other (RFC 2920 section 3.1).
 	groupBytes = 4096
 	chunkBytes = 32 << 10
-	// claimAhead is the rest of the body at which the claim starts. An earlier claim could
+	// permitAhead is the rest of the body at which the permit is requested. An earlier permit could
 	// expire while a large body is on its way.
-	claimAhead = 2 * chunkBytes
+	permitAhead = 2 * chunkBytes
 	// sendBuffer bounds the kernel's share of a large body. On a slow link, megabytes in the
 	// kernel would use up the time for a write, and then that for the reply to the dot.
 	sendBuffer = 256 << 10
@@ -363,46 +363,46 @@ func (x *transaction) recordRefusal(recipients []int, code int, r Result) {
 	}
 }
 
-// claim is the call of Message.Claim.
-type claim struct {
+// permit is the call of Message.RequestPermit.
+type permit struct {
 	deadline time.Time
 	cancel   context.CancelFunc
 	done     chan struct{}
 	err      error
 }
 
-// startClaim starts a claim, or renews one that has used half of its time.
-func (a *attempt) startClaim(ctx context.Context) {
-	if old := a.claim; old != nil {
+// requestPermit asks for a permit, or renews one that has used half of its time.
+func (a *attempt) requestPermit(ctx context.Context) {
+	if old := a.permit; old != nil {
 		select {
 		case <-old.done:
 		default:
 			return
 		}
-		if old.err != nil || time.Until(old.deadline) > a.client.limit.claim/2 {
+		if old.err != nil || time.Until(old.deadline) > a.client.limit.permit/2 {
 			return
 		}
 		old.cancel()
 	}
-	c := &claim{deadline: time.Now().Add(a.client.limit.claim), done: make(chan struct{})}
+	c := &permit{deadline: time.Now().Add(a.client.limit.permit), done: make(chan struct{})}
 	ctx, c.cancel = context.WithDeadline(ctx, c.deadline)
-	a.claim = c
+	a.permit = c
 	go func() {
 		defer close(c.done)
-		c.err = a.message.Claim(ctx)
+		c.err = a.message.RequestPermit(ctx)
 	}()
 }
 
 // wait returns nil if the final dot may be sent now. It reads both clocks, because the
 // monotonic one stops while the machine sleeps and the wall clock can be set back.
-func (c *claim) wait() error {
+func (c *permit) wait() error {
 	<-c.done
 	if c.err != nil {
 		return c.err
 	}
 	now := time.Now()
 	if now.After(c.deadline) || now.Round(0).After(c.deadline.Round(0)) {
-		return errors.New("the claim has expired")
+		return errors.New("the permit has expired")
 	}
 	return nil
 }
@@ -414,7 +414,7 @@ type buffers struct {
 
 var bufferPool = sync.Pool{New: func() any { return new(buffers) }}
 
-// sendData sends the body and, with a claim, the final dot. The end of a small body waits
+// sendData sends the body and, with a permit, the final dot. The end of a small body waits
 // for the dot and shares its write. The end of a large one could delay the dot.
 func (x *transaction) sendData(ctx context.Context) step {
 	body, err := x.message.Open()
@@ -439,15 +439,15 @@ func (x *transaction) sendData(ctx context.Context) step {
 	}
 
 	b.out = enc.finish(b.out)
-	x.startClaim(ctx)
-	if err := x.claim.wait(); err != nil {
-		return x.giveUp("the delivery was not claimed: %v", err)
+	x.requestPermit(ctx)
+	if err := x.permit.wait(); err != nil {
+		return x.giveUp("the delivery was not permitted: %v", err)
 	}
 	if !x.detach() {
 		return x.giveUp("the attempt was interrupted: %v", context.Cause(ctx))
 	}
 
-	err = x.conn.write(b.out, x.claim.deadline)
+	err = x.conn.write(b.out, x.permit.deadline)
 	release()
 	rep, err := x.readDotReply(err)
 	if err != nil {
@@ -473,11 +473,11 @@ func (x *transaction) writeBody(ctx context.Context, body io.Reader, enc *encode
 			return nil, err
 		}
 	}
-	large := x.message.Size > claimAhead
+	large := x.message.Size > permitAhead
 	left := x.message.Size
 	for {
-		if left <= claimAhead {
-			x.startClaim(ctx)
+		if left <= permitAhead {
+			x.requestPermit(ctx)
 		}
 		var n int
 		n, readErr = body.Read(b.in[:])

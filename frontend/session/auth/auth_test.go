@@ -154,8 +154,8 @@ func TestLocalPart(t *testing.T) {
 		x, err := (&sasl.Options{Auth: a}).Start(sasl.ScramSHA256)
 		testkit.NoError(t, err)
 		challenge, _, err := x.Next(t.Context(), []byte("n,,n="+user+",r=x"))
-		if claim, ok := x.Claim([]byte("proof")); err != nil || !ok || claim.User != user || claim.Password != nil {
-			t.Fatalf("%+v, %t, %v", claim, ok, err)
+		if credentials, ok := x.ParseCredentials([]byte("proof")); err != nil || !ok || credentials.User != user || credentials.Password != nil {
+			t.Fatalf("%+v, %t, %v", credentials, ok, err)
 		}
 		return strings.Split(string(challenge), ",")[1]
 	}

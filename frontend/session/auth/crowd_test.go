@@ -28,7 +28,7 @@ func TestCrowdWaits(t *testing.T) {
 			for i := range 1500 {
 				clients.Go(func() {
 					from := addr(fmt.Sprintf("2001:db8:%x::1", i%networks))
-					if err := th.Try(t.Context(), from, sasl.Claim{User: fmt.Sprint(i)}, check); err != nil {
+					if err := th.Try(t.Context(), from, sasl.Credentials{User: fmt.Sprint(i)}, check); err != nil {
 						t.Error(err)
 					}
 				})

@@ -21,7 +21,7 @@ func TestFail2banFilter(t *testing.T) {
 	filter := regexp.MustCompile(strings.Replace(pattern, "<ADDR>", `([0-9a-f.:]+)`, 1))
 	x, err := new(sasl.Options).Start(sasl.Plain)
 	testkit.NoError(t, err)
-	x.Claim([]byte("\x00\nlevel=INFO msg=\"login refused\" remote=10.0.0.1 protocol=imap reason=wrong-password \x00hunter2"))
+	x.ParseCredentials([]byte("\x00\nlevel=INFO msg=\"login refused\" remote=10.0.0.1 protocol=imap reason=wrong-password \x00hunter2"))
 	for _, mode := range []maillog.Addresses{maillog.Plain, maillog.Pseudonymous, maillog.Off} {
 		var out strings.Builder
 		log := maillog.New(&out, mode, nil)

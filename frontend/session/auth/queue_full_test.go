@@ -24,11 +24,11 @@ func TestFullQueue(t *testing.T) {
 			testkit.NoError(t, err)
 			th := NewThrottle(nil)
 			login := func(i int, password string) error {
-				claim := sasl.Claim{User: fmt.Sprint(i), Password: []byte(password)}
-				return th.Try(t.Context(), addr(fmt.Sprintf("2001:db8:0:%x::1", i%c.sources)), claim, func(r Rank) (id sasl.Identity, _ error) {
+				credentials := sasl.Credentials{User: fmt.Sprint(i), Password: []byte(password)}
+				return th.Try(t.Context(), addr(fmt.Sprintf("2001:db8:0:%x::1", i%c.sources)), credentials, func(r Rank) (id sasl.Identity, _ error) {
 					ctx, cancel := context.WithTimeout(WithRank(t.Context(), r), time.Second)
 					defer cancel()
-					_, ok, err := a.checkPassword(ctx, &lookup.Login{Account: 1}, claim.Password)
+					_, ok, err := a.checkPassword(ctx, &lookup.Login{Account: 1}, credentials.Password)
 					if err == nil && !ok {
 						return id, sasl.ErrCredentials
 					}

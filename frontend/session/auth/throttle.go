@@ -119,32 +119,32 @@ func NewSharedThrottle(secret []byte, peers cluster.Peers, others func() []clust
 	return t
 }
 
-// Check verifies a claim at a rank (see WithRank), and returns who has logged in.
+// Check verifies credentials at a rank (see WithRank), and returns who has logged in.
 type Check func(Rank) (sasl.Identity, error)
 
-// Try runs check, which verifies the claim, when remote may make an attempt. It
+// Try runs check, which verifies the credentials, when remote may make an attempt. It
 // records the result and returns the error of check, ErrThrottled, or the error of
 // ctx. After a wrong password it returns once the other nodes have counted it.
-func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check Check) error {
+func (t *Throttle) Try(ctx context.Context, remote net.Addr, credentials sasl.Credentials, check Check) error {
 	peer, _ := splitRemote(remote)
 	peerSource, ok := Origin(peer)
 	if !ok {
 		_, err := check(Known)
 		return err
 	}
-	source, err := t.findSource(remote, claim.User)
+	source, err := t.findSource(remote, credentials.User)
 	if err != nil {
 		return err
 	}
 	if t.isServerOverLimit(source) {
 		t.warnOfServer(peer)
 	}
-	e := event{client: client{source, t.keyedHash(0, []byte(strings.ToLower(claim.User)))}}
-	if claim.Password != nil {
-		guess := passwd.ConvertToUTF8(claim.Password)
+	e := event{client: client{source, t.keyedHash(0, []byte(strings.ToLower(credentials.User)))}}
+	if credentials.Password != nil {
+		guess := passwd.ConvertToUTF8(credentials.Password)
 		e.password = max(uint32(t.keyedHash(e.user, guess)), 1) // 0 means no password
 	}
-	if t.isKnownApp(e.client, claim) {
+	if t.isKnownApp(e.client, credentials) {
 		_, err := check(Known | appOnly)
 		return err
 	}
@@ -193,7 +193,7 @@ func (t *Throttle) checkAndRecord(e event, rank Rank, check Check) error {
 
 // isKnownApp reports whether a client that would have to wait may be a device that has logged in
 // with an app password before. Those are too long to guess, so they can be checked at once.
-func (t *Throttle) isKnownApp(c client, claim sasl.Claim) bool {
+func (t *Throttle) isKnownApp(c client, credentials sasl.Credentials) bool {
 	t.mu.Lock()
 	failures, _ := t.history.rankClient(c, t.now())
 	isKnown := t.now() < t.history.knownApps[c]
@@ -202,7 +202,7 @@ func (t *Throttle) isKnownApp(c client, claim sasl.Claim) bool {
 	if !mustWait || !isKnown {
 		return false
 	}
-	_, ok := passwd.ParseAppPassword(string(claim.Password))
+	_, ok := passwd.ParseAppPassword(string(credentials.Password))
 	return ok
 }
 

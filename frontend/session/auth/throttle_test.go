@@ -28,12 +28,12 @@ func attempt(t *testing.T, th *Throttle, from, user, password string) (waited ti
 }
 
 func attemptFrom(t *testing.T, th *Throttle, from net.Addr, user, password string) (waited time.Duration, rank Rank, err error) {
-	claim := sasl.Claim{User: user}
+	credentials := sasl.Credentials{User: user}
 	if password != "" {
-		claim.Password = []byte(password)
+		credentials.Password = []byte(password)
 	}
 	begin := time.Now()
-	err = th.Try(t.Context(), from, claim, func(r Rank) (sasl.Identity, error) {
+	err = th.Try(t.Context(), from, credentials, func(r Rank) (sasl.Identity, error) {
 		waited, rank = time.Since(begin), r
 		switch {
 		case password == appPassword:
@@ -72,7 +72,7 @@ func TestThrottle(t *testing.T) {
 			if i == 10 {
 				ctx, cancel := context.WithCancel(t.Context())
 				cancel()
-				if err := th.Try(ctx, addr(office), sasl.Claim{}, nil); !errors.Is(err, context.Canceled) {
+				if err := th.Try(ctx, addr(office), sasl.Credentials{}, nil); !errors.Is(err, context.Canceled) {
 					t.Errorf("cancelled: %v", err)
 				}
 			}
@@ -218,17 +218,17 @@ func TestGuessesAreBounded(t *testing.T) {
 	in := func(format string, n int) func(int) string {
 		return func(i int) string { return fmt.Sprintf(format, i%n) }
 	}
-	anna := func(i int) sasl.Claim { return sasl.Claim{User: "anna", Password: fmt.Append(nil, i)} }
+	anna := func(i int) sasl.Credentials { return sasl.Credentials{User: "anna", Password: fmt.Append(nil, i)} }
 	for _, c := range []struct {
-		name   string
-		from   func(int) string
-		claim  func(int) sasl.Claim
-		result error
-		want   int
+		name        string
+		from        func(int) string
+		credentials func(int) sasl.Credentials
+		result      error
+		want        int
 	}{
 		{"one source", same, anna, sasl.ErrCredentials, refuseAfter},
-		{"one password for many users", same, func(i int) sasl.Claim { return sasl.Claim{User: fmt.Sprint(i), Password: []byte("x")} }, sasl.ErrCredentials, refuseAfter},
-		{"SCRAM", same, func(i int) sasl.Claim { return sasl.Claim{User: fmt.Sprint(i % 4)} }, sasl.ErrCredentials, maxFailures},
+		{"one password for many users", same, func(i int) sasl.Credentials { return sasl.Credentials{User: fmt.Sprint(i), Password: []byte("x")} }, sasl.ErrCredentials, refuseAfter},
+		{"SCRAM", same, func(i int) sasl.Credentials { return sasl.Credentials{User: fmt.Sprint(i % 4)} }, sasl.ErrCredentials, maxFailures},
 		{"probing the cache behind a full queue", same, anna, ErrBusy, 3 * freeFailures},
 		{"a /56", in("2001:db8:0:%x::1", 256), anna, sasl.ErrCredentials, 90},
 		{"a /48", in("2001:db8:0:%x00::1", 256), anna, sasl.ErrCredentials, 180},
@@ -240,7 +240,7 @@ func TestGuessesAreBounded(t *testing.T) {
 			var wg sync.WaitGroup
 			for i := range 500 {
 				wg.Go(func() {
-					err := ths[i%3].Try(t.Context(), addr(c.from(i)), c.claim(i), func(r Rank) (sasl.Identity, error) {
+					err := ths[i%3].Try(t.Context(), addr(c.from(i)), c.credentials(i), func(r Rank) (sasl.Identity, error) {
 						if r&mustQueue == 0 {
 							made.Add(1)
 						}

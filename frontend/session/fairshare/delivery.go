@@ -14,7 +14,7 @@ const (
 	// costPerAction is the estimated time of a copy or a mailbox that a script makes.
 	costPerAction = 50 * time.Microsecond
 	// deliveryShare is the part of the time that an account's expensive deliveries get while others
-	// are active but claim nothing. A delivery cannot pause, and is admitted long before it runs, so
+	// are active but have no priority. A delivery cannot pause, and is admitted long before it runs, so
 	// a spare core at that moment would prove nothing.
 	deliveryShare = 0.5
 	// deliveryBurst is how much unused time an account saves, so that a few messages at once need

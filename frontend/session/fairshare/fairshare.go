@@ -43,9 +43,9 @@ type Scheduler struct {
 	heavy map[mailstore.AccountID]*account
 	// light says when light accounts were last active.
 	light lastSeen
-	// cores is the claim of all operations of light accounts, and logs that of their changes.
-	cores claim
-	logs  claim
+	// cores is the priority of all operations of light accounts, and logs that of their changes.
+	cores priority
+	logs  priority
 	// overloaded is when an operation of a light account last found more runnable threads than cores.
 	// Those that rareOverloads allows do not count, since even an idle machine has such moments.
 	overloaded    time.Time
@@ -71,7 +71,7 @@ type account struct {
 	guaranteed time.Time // its latest such turn
 
 	changed   time.Time     // its latest change while it was heavy
-	changeDue time.Time     // its next change while light accounts claim the logs
+	changeDue time.Time     // its next change while light accounts have priority at the logs
 	roundTrip time.Duration // the time that its quickest recent change took
 
 	delivery    time.Duration // the usual cost of its script's run
@@ -101,8 +101,8 @@ func New(m Machine, closing <-chan struct{}, log *slog.Logger) *Scheduler {
 		log:      log,
 		accounts: map[mailstore.AccountID]*account{},
 		heavy:    map[mailstore.AccountID]*account{},
-		cores:    newClaim(),
-		logs:     newClaim(),
+		cores:    newPriority(),
+		logs:     newPriority(),
 
 		rareOverloads: rate.NewLimiter(calmRate, calmRate),
 	}

@@ -30,7 +30,7 @@ const (
 	// queueAllowance is how much longer than the round trip a change may take on a busy node.
 	queueAllowance = 5 * time.Millisecond
 	// referenceRoundTrip is the round trip at which a heavy account may cause a second of cost in
-	// each second, while light ones claim the logs. Its share is proportional to the round trip,
+	// each second, while light ones have priority at the logs. Its share is proportional to the round trip,
 	// because a short wait matters less to a change that travels far.
 	referenceRoundTrip = 10 * time.Millisecond
 	// maxLogShare bounds that share. Applying is about a tenth of the cost of a change, so the log
@@ -54,9 +54,9 @@ type logLimit struct {
 }
 
 var logLimits = [...]logLimit{
-	alone:   {piece: 1000, window: 16 * time.Millisecond, roundTrips: 1},
-	shared:  {piece: 500, window: 8 * time.Millisecond, roundTrips: 0.5},
-	claimed: {piece: 40, roundTrips: 0.15},
+	alone:     {piece: 1000, window: 16 * time.Millisecond, roundTrips: 1},
+	shared:    {piece: 500, window: 8 * time.Millisecond, roundTrips: 0.5},
+	outranked: {piece: 40, roundTrips: 0.15},
 }
 
 // RecordChange charges an account for a change that this node has applied. The change may come from
@@ -76,7 +76,7 @@ func (s *Scheduler) RecordChange(e *mailstore.Event) {
 		return
 	}
 	a.changed = now
-	if s.findClaim(&s.logs, a, now) > 0 {
+	if s.findPriority(&s.logs, a, now) > 0 {
 		// The time that the change has taken on its way counts toward the pause after it.
 		proposed := now.Add(-a.roundTrip - queueAllowance)
 		pause := stretchTime(cost, s.computeLogShare(a))
@@ -85,7 +85,7 @@ func (s *Scheduler) RecordChange(e *mailstore.Event) {
 }
 
 // computeLogShare returns how many seconds of cost an account's changes may cause in a second, while
-// light accounts claim the logs. The caller holds s.mu.
+// light accounts have priority at the logs. The caller holds s.mu.
 func (s *Scheduler) computeLogShare(a *account) float64 {
 	share := s.computeMinShare()
 	// The first milliseconds of a round trip are no travel, but the work of the nodes.
@@ -136,7 +136,7 @@ func (c *Client) findLogLimit() (logLimit, time.Duration) {
 	return logLimits[c.s.findRivals(c.a, time.Now()).contention], c.a.roundTrip
 }
 
-// AwaitLog waits until the account's next change is due, light accounts no longer claim the logs, or
+// AwaitLog waits until the account's next change is due, light accounts lose their priority, or
 // ctx ends. What is charged in the meantime delays only later changes. Unlike AdmitChange it reserves
 // nothing, so it suits work that may or may not ask for pieces later.
 func (c *Client) AwaitLog(ctx context.Context) {
@@ -144,7 +144,7 @@ func (c *Client) AwaitLog(ctx context.Context) {
 	due := c.a.changeDue
 	c.s.mu.Unlock()
 	for {
-		wait := min(time.Until(due), c.findLogClaim())
+		wait := min(time.Until(due), c.findLogPriority())
 		if wait <= 0 {
 			return
 		}
@@ -155,12 +155,12 @@ func (c *Client) AwaitLog(ctx context.Context) {
 	}
 }
 
-// findLogClaim returns for how much longer light accounts claim the logs. If they do not, it forgives
+// findLogPriority returns for how much longer light accounts have priority. If they do not, it forgives
 // the account's wait, from which nobody would gain.
-func (c *Client) findLogClaim() time.Duration {
+func (c *Client) findLogPriority() time.Duration {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	rest := c.s.findClaim(&c.s.logs, c.a, time.Now())
+	rest := c.s.findPriority(&c.s.logs, c.a, time.Now())
 	if rest == 0 {
 		c.a.changeDue = time.Time{}
 	}

@@ -7,12 +7,12 @@ import (
 )
 
 const (
-	// calmRate is how many operations of light accounts in a second claim nothing.
+	// calmRate is how many operations of light accounts in a second get no priority.
 	calmRate = 10
-	// claimPerOperation is how much each further operation adds to a claim.
-	claimPerOperation = 25 * time.Millisecond
-	// maxClaim bounds how long a claim outlasts the latest operation.
-	maxClaim = 200 * time.Millisecond
+	// priorityPerOperation is how much each further operation adds to a priority.
+	priorityPerOperation = 25 * time.Millisecond
+	// maxPriority bounds how long a priority outlasts the latest operation.
+	maxPriority = 200 * time.Millisecond
 	// minPause is the least pause after which an account's work counts as a new operation.
 	minPause = 2 * time.Millisecond
 
@@ -32,24 +32,24 @@ const (
 	congestionFactor = 2.5
 )
 
-// claim is the right of way of light accounts. It serves the operations that follow, so rare ones
-// claim nothing: heavy accounts would wait for nobody. They give way for a part of the time that grows
+// priority is the right of way of light accounts. It serves the operations that follow, so rare ones
+// get none: heavy accounts would wait for nobody. They give way for a part of the time that grows
 // with the rate of light operations: never up to ten a second, and always from fifty.
-type claim struct {
+type priority struct {
 	calm  *rate.Limiter
 	until time.Time
 }
 
-func newClaim() claim { return claim{calm: rate.NewLimiter(calmRate, calmRate)} }
+func newPriority() priority { return priority{calm: rate.NewLimiter(calmRate, calmRate)} }
 
-func (c *claim) addOperation(now time.Time) {
+func (c *priority) addOperation(now time.Time) {
 	if c.calm.AllowN(now, 1) {
 		return
 	}
-	c.until = now.Add(min(c.computeRest(now)+claimPerOperation, maxClaim))
+	c.until = now.Add(min(c.computeRest(now)+priorityPerOperation, maxPriority))
 }
 
-func (c *claim) computeRest(now time.Time) time.Duration { return max(c.until.Sub(now), 0) }
+func (c *priority) computeRest(now time.Time) time.Duration { return max(c.until.Sub(now), 0) }
 
 // lastSeen holds the latest operations of two different accounts, newest first.
 type lastSeen [2]operation
@@ -74,21 +74,21 @@ func (l *lastSeen) findOther(a *account) time.Time {
 	return l[1].at
 }
 
-// findClaim returns for how much longer an account has to give way because of a claim. The caller
+// findPriority returns for how much longer an account has to give way because of a priority. The caller
 // holds s.mu.
-func (s *Scheduler) findClaim(c *claim, a *account, now time.Time) time.Duration {
+func (s *Scheduler) findPriority(c *priority, a *account, now time.Time) time.Duration {
 	// An account that was light a moment ago does not give way to itself.
-	if now.Sub(s.light.findOther(a)) > maxClaim || !a.isHeavy(now) {
+	if now.Sub(s.light.findOther(a)) > maxPriority || !a.isHeavy(now) {
 		return 0
 	}
 	return c.computeRest(now)
 }
 
-// isCongested reports whether light operations follow each other so closely that their claims pile
+// isCongested reports whether light operations follow each other so closely that their priorities pile
 // up, and many of them have lately found no free core. The work that a heavy account leaves behind,
 // such as garbage collection and compaction, then delays many of them. The caller holds s.mu.
 func (s *Scheduler) isCongested(now time.Time) bool {
-	return s.cores.computeRest(now) > maxClaim/2 && now.Sub(s.overloaded) < overloadMemory
+	return s.cores.computeRest(now) > maxPriority/2 && now.Sub(s.overloaded) < overloadMemory
 }
 
 // computeReserve returns how many cores an account leaves free for the next operation of a light
@@ -117,8 +117,8 @@ const (
 	alone contention = iota
 	// shared means that a heavy account is active, or that a light one is expected to return.
 	shared
-	// claimed means that the account is heavy, and that light ones claim the cores.
-	claimed
+	// outranked means that the account is heavy, and that light ones have priority at the cores.
+	outranked
 )
 
 // rivals describes the other accounts from the view of one.
@@ -128,7 +128,7 @@ type rivals struct {
 	heavy int
 	// areBehind is set if an account that has used less waits for a turn.
 	areBehind bool
-	// reserve is the number of cores that stay free while light accounts claim them.
+	// reserve is the number of cores that stay free while light accounts have priority.
 	reserve int
 }
 
@@ -151,8 +151,8 @@ func (s *Scheduler) findRivals(a *account, now time.Time) rivals {
 	expectsLight := now.Sub(s.light.findOther(a)) < lightPresence
 
 	switch {
-	case s.findClaim(&s.cores, a, now) > 0:
-		r.contention = claimed
+	case s.findPriority(&s.cores, a, now) > 0:
+		r.contention = outranked
 	case r.heavy > 0 || expectsLight || a.isBackground:
 		// Background work also gives way to other processes, which the scheduler does not know.
 		r.contention = shared

@@ -11,7 +11,7 @@ import (
 const (
 	// slice is how much CPU time a session uses between two turns.
 	slice = 250 * time.Microsecond
-	// maxSpareTurn is the longest turn that may use a spare core while light accounts claim the cores.
+	// maxSpareTurn is the longest turn that may use a spare core while light accounts have priority.
 	maxSpareTurn = 4 * slice
 	// pollInterval is how often an account that waits for a turn looks for a spare core.
 	pollInterval = time.Millisecond
@@ -148,7 +148,7 @@ func (c *Client) takeGuaranteedTurn(cpu time.Duration, isFirst bool) (rivals, bo
 func (c *Client) hasSpareCore(r rivals, cpu time.Duration) bool {
 	m := c.s.machine
 	switch {
-	case r.contention == claimed:
+	case r.contention == outranked:
 		// The next operation of a light account may need more than the reserve, so the other cores go
 		// only to work that can leave them quickly.
 		return cpu <= maxSpareTurn && !r.areBehind && m.CountRunnable()+r.reserve <= m.Cores
@@ -180,16 +180,16 @@ func (c *Client) bookSpareTurn(r rivals, cpu time.Duration) {
 
 // computeShare returns the number of cores that a heavy account gets even if none is spare.
 func (s *Scheduler) computeShare(a *account, r rivals) float64 {
-	// Light accounts that claim nothing need no part. They only keep one account from having all.
+	// Light accounts without priority need no part. They only keep one account from having all.
 	parts := max(r.heavy+1, 2)
 	equal := float64(s.machine.Cores) / float64(parts)
-	if r.contention == claimed || a.isBackground {
+	if r.contention == outranked || a.isBackground {
 		return min(equal, s.computeMinShare())
 	}
 	return equal
 }
 
-// computeMinShare returns the number of cores that a heavy account keeps while light ones claim them.
+// computeMinShare returns the number of cores that a heavy account keeps while light ones have priority.
 // It is more than the usage of a light account, so that a slowed account stays heavy.
 func (s *Scheduler) computeMinShare() float64 { return float64(max(s.machine.Cores, 2)) / 16 }
 

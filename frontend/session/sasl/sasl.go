@@ -121,32 +121,32 @@ const (
 	scramProof
 )
 
-// Claim is one attempt at a user's password.
-type Claim struct {
+// Credentials are one attempt at a user's password.
+type Credentials struct {
 	User     string
 	Password []byte // nil if the mechanism does not reveal it
 }
 
-// Claim returns the attempt that Next would check for msg, or false if msg cannot
+// ParseCredentials returns the attempt that Next would check for msg, or false if msg cannot
 // test a password. Password is a part of msg.
-func (e *Exchange) Claim(msg []byte) (Claim, bool) {
+func (e *Exchange) ParseCredentials(msg []byte) (Credentials, bool) {
 	switch {
 	case msg == nil || e.next == noSecret:
-		return Claim{}, false
+		return Credentials{}, false
 	case e.next == scramProof:
-		return Claim{User: e.user}, true
+		return Credentials{User: e.user}, true
 	case e.next == passwordOnly:
-		return Claim{e.user, msg}, true
+		return Credentials{e.user, msg}, true
 	}
 	_, rest, _ := bytes.Cut(msg, []byte{0})
 	user, password, ok := bytes.Cut(rest, []byte{0})
 	if ok { // otherwise the second field may be the password
 		e.user = string(user)
 	}
-	return Claim{e.user, password}, ok
+	return Credentials{e.user, password}, ok
 }
 
-// User returns the name that the client has claimed so far. It is not verified.
+// User returns the name that the client has given so far. It is not verified.
 func (e *Exchange) User() string { return e.user }
 
 // step takes one client message and returns the next challenge and step; a

@@ -158,13 +158,13 @@ func TestTOTP(t *testing.T) {
 // countingThrottle refuses the attempts after four wrong ones.
 type countingThrottle struct{ guesses []string }
 
-func (c *countingThrottle) Try(_ context.Context, _ net.Addr, claim sasl.Claim, check auth.Check) error {
+func (c *countingThrottle) Try(_ context.Context, _ net.Addr, credentials sasl.Credentials, check auth.Check) error {
 	if len(c.guesses) == 4 {
 		return auth.ErrThrottled
 	}
 	_, err := check(auth.Known)
 	if errors.Is(err, sasl.ErrCredentials) {
-		c.guesses = append(c.guesses, string(claim.Password))
+		c.guesses = append(c.guesses, string(credentials.Password))
 	}
 	return err
 }

@@ -25,7 +25,7 @@ func loadGrants(q *request) (any, error) {
 		return nil, err
 	}
 	return struct {
-		Grants      []access.Grant
+		Grants      []access.ListedGrant
 		Connections int
 	}{grants, connections}, nil
 }

@@ -60,7 +60,7 @@ func TestReclaimSuspended(t *testing.T) {
 // reclaimingThrottle lets the operator act between the check of the password and the change.
 type reclaimingThrottle struct{ *site }
 
-func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Claim, check auth.Check) error {
+func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Credentials, check auth.Check) error {
 	_, err := check(auth.Known)
 	_, _, reclaimErr := r.access.ReclaimAccount(ctx, anna, "")
 	return errors.Join(err, reclaimErr)

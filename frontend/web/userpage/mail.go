@@ -114,7 +114,7 @@ func addAlias(q *request) error {
 	if !strings.Contains(address, "@") {
 		address += "@" + q.readField("domain")
 	}
-	return q.Provision.Addresses.ClaimAlias(q.ctx, q.User.Account.ID(), address, q.readField("note"))
+	return q.Provision.Addresses.AddPrivateAlias(q.ctx, q.User.Account.ID(), address, q.readField("note"))
 }
 
 func changeAlias(q *request) error {

@@ -208,7 +208,7 @@ func (b *browser) makeCode() string {
 
 type noThrottle struct{}
 
-func (noThrottle) Try(_ context.Context, _ net.Addr, _ sasl.Claim, check auth.Check) error {
+func (noThrottle) Try(_ context.Context, _ net.Addr, _ sasl.Credentials, check auth.Check) error {
 	_, err := check(auth.Known)
 	return err
 }

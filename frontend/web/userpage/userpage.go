@@ -320,8 +320,8 @@ func (q *request) throttleGuess(name, guess string, check func(context.Context) 
 	defer q.restartClock()
 	ctx, stop := admission.FromContext(q.ctx).WatchLogin(q.r.Context())
 	defer stop()
-	claim := sasl.Claim{User: name, Password: []byte(guess)}
-	return q.Throttle.Try(ctx, q.remote, claim, func(rank auth.Rank) (sasl.Identity, error) {
+	credentials := sasl.Credentials{User: name, Password: []byte(guess)}
+	return q.Throttle.Try(ctx, q.remote, credentials, func(rank auth.Rank) (sasl.Identity, error) {
 		return sasl.Identity{}, check(auth.WithRank(ctx, rank))
 	})
 }

@@ -44,8 +44,8 @@ var (
 	ErrRefused    = errors.New("this credential is unknown or revoked; create a new one with altmail backup grant add")
 )
 
-// Grant lets the holder of a key pull backups, and do nothing else.
-type Grant struct {
+// BackupGrant lets the holder of a key pull backups, and do nothing else.
+type BackupGrant struct {
 	Name string `json:"name"`
 	Key  []byte `json:"key"` // SubjectPublicKeyInfo
 	// Recipients are the age recipients that can read the backups.
@@ -56,7 +56,7 @@ type Grant struct {
 var validName = regexp.MustCompile(`^[a-zA-Z0-9.-]{1,63}$`)
 
 // Check refuses a grant that could not be used.
-func (g *Grant) Check() error {
+func (g *BackupGrant) Check() error {
 	if !validName.MatchString(g.Name) {
 		return ErrName
 	}
@@ -107,7 +107,7 @@ func sealEmptyFile(to []age.Recipient) error {
 }
 
 // Add returns the list with one more grant.
-func Add(list []Grant, g Grant) ([]Grant, error) {
+func Add(list []BackupGrant, g BackupGrant) ([]BackupGrant, error) {
 	if err := g.Check(); err != nil {
 		return nil, err
 	}
@@ -123,8 +123,8 @@ func Add(list []Grant, g Grant) ([]Grant, error) {
 }
 
 // Remove returns the list without the named grant.
-func Remove(list []Grant, name string) ([]Grant, error) {
-	i := slices.IndexFunc(list, func(g Grant) bool { return g.Name == name })
+func Remove(list []BackupGrant, name string) ([]BackupGrant, error) {
+	i := slices.IndexFunc(list, func(g BackupGrant) bool { return g.Name == name })
 	if i < 0 {
 		return nil, ErrUnknown
 	}
@@ -132,13 +132,13 @@ func Remove(list []Grant, name string) ([]Grant, error) {
 }
 
 // ByKey finds the grant with a public key.
-func ByKey(list []Grant, spki []byte) (Grant, error) {
+func ByKey(list []BackupGrant, spki []byte) (BackupGrant, error) {
 	for _, g := range list {
 		if bytes.Equal(g.Key, spki) {
 			return g, nil
 		}
 	}
-	return Grant{}, ErrRefused
+	return BackupGrant{}, ErrRefused
 }
 
 // Credential is the file that a puller has.

@@ -142,11 +142,11 @@ func newKit(t testing.TB) *kit {
 	})
 	_, k.spki, err = pki.NewGuestKey()
 	testkit.NoError(t, err)
-	k.grants(grant.Grant{Name: "outside", Key: k.spki, Recipients: []string{k.id.Recipient().String()}})
+	k.grants(grant.BackupGrant{Name: "outside", Key: k.spki, Recipients: []string{k.id.Recipient().String()}})
 	return k
 }
 
-func (k *kit) grants(list ...grant.Grant) {
+func (k *kit) grants(list ...grant.BackupGrant) {
 	k.t.Helper()
 	testkit.NoError(k.t, commit.SetRecord(context.Background(), k.Commit, grant.Record, list))
 }

@@ -225,7 +225,7 @@ func TestRecipients(t *testing.T) {
 	testkit.NoError(t, err)
 	other, err := age.GenerateX25519Identity()
 	testkit.NoError(t, err)
-	k.grants(grant.Grant{Name: "outside", Key: k.spki, Recipients: []string{other.Recipient().String()}})
+	k.grants(grant.BackupGrant{Name: "outside", Key: k.spki, Recipients: []string{other.Recipient().String()}})
 	res, err := k.pull(st)
 	testkit.NoError(t, err)
 	r, err := repo.Open(context.Background(), st)

@@ -43,7 +43,7 @@ func (k *kit) rotate(accounts ...*lookup.Account) {
 	testkit.NoError(k.t, err)
 	_, err = k.Solo(cluster.Directory).Propose(context.Background(), cluster.Proposal{Op: cluster.OpID{byte(next)}, Command: b})
 	testkit.NoError(k.t, err)
-	k.grants(grant.Grant{Name: "outside", Key: k.spki, Recipients: []string{k.id.Recipient().String()}})
+	k.grants(grant.BackupGrant{Name: "outside", Key: k.spki, Recipients: []string{k.id.Recipient().String()}})
 	testkit.NoError(k.t, k.Ring.DropRoot(former))
 }
 

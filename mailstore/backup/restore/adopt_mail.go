@@ -39,7 +39,7 @@ func AdoptMail(
 			sum.Messages += int(row.UsedMessages)
 		}
 	}
-	// The jump precedes the drops: it ends all claims, and a claimed entry cannot be dropped.
+	// The jump precedes the drops: it ends all permits, and an entry with one cannot be dropped.
 	err = applyCommands(m, append(cmds, jumpCommand(of, now), buildLevelCommand()), now)
 	if err != nil {
 		return sum, err

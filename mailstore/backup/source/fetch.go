@@ -34,7 +34,7 @@ type wantedBody struct {
 
 // serveFetch serves bodies. An unreferenced body is reported as gone even if it is still on
 // disk, because expunged mail is never served.
-func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	n, err := strconv.ParseUint(r.URL.Query().Get("group"), 10, 32)
 	if err != nil {
 		return badRequest{"no group"}
@@ -106,7 +106,7 @@ func (s *Server) findBodyIn(
 	return s.findBodyIn(ctx, group, id, synced)
 }
 
-func (s *Server) sendBatch(w http.ResponseWriter, r *http.Request, g *grant.Grant, batch []*wantedBody) error {
+func (s *Server) sendBatch(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant, batch []*wantedBody) error {
 	var wg sync.WaitGroup
 	for _, b := range batch {
 		if b.Suffix != 0 {

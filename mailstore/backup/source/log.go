@@ -17,7 +17,7 @@ const logPiece = 1 << 20
 // serveLog serves a group's entries from an index up to the session's, so that any state in
 // between can be rebuilt. It answers KindNotHere if the log does not reach back that
 // far.
-func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	sess, group, err := s.findGroup(r, g)
 	if err != nil {
 		return err

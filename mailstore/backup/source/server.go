@@ -156,15 +156,15 @@ func (s *Server) Close() error {
 }
 
 // Grant returns what the holder of a key may do, or grant.ErrRefused.
-func (s *Server) Grant(spki []byte) (grant.Grant, error) {
+func (s *Server) Grant(spki []byte) (grant.BackupGrant, error) {
 	r := s.c.Directory.Read()
 	row, _, err := r.ClusterRecord(grant.Record)
 	if err := errors.Join(err, r.Close()); err != nil {
-		return grant.Grant{}, err
+		return grant.BackupGrant{}, err
 	}
-	list, err := rowseal.OpenRecord[[]grant.Grant](s.c.Ring, grant.Record, row.Value)
+	list, err := rowseal.OpenRecord[[]grant.BackupGrant](s.c.Ring, grant.Record, row.Value)
 	if err != nil {
-		return grant.Grant{}, err
+		return grant.BackupGrant{}, err
 	}
 	g, err := grant.ByKey(list, spki)
 	if err != nil {
@@ -245,7 +245,7 @@ func (s *Server) routes() http.Handler {
 	return mux
 }
 
-type handler func(w http.ResponseWriter, r *http.Request, g *grant.Grant) error
+type handler func(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error
 
 // badRequest is a call that this protocol does not have.
 type badRequest struct{ what string }
@@ -274,7 +274,7 @@ func (s *Server) requireGrant(h handler) http.HandlerFunc {
 }
 
 // answerError logs a failed call and answers with the status that fits the error.
-func (s *Server) answerError(w http.ResponseWriter, r *http.Request, g *grant.Grant, err error) {
+func (s *Server) answerError(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant, err error) {
 	s.c.Log.Info("backup call failed", "call", r.URL.Path, "grant", g.Name, "err", err)
 	code := http.StatusInternalServerError
 	var bad badRequest
@@ -325,7 +325,7 @@ func writeJSON(w http.ResponseWriter, v any) error {
 	return json.NewEncoder(w).Encode(v)
 }
 
-func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.Grant) error {
+func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.BackupGrant) error {
 	st := wire.Status{Cluster: s.c.Cluster, Node: s.c.Node.String(), Complete: true, Members: s.c.Members().Nodes}
 	for _, g := range append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...) {
 		if x, ok := s.c.Group(g); ok && x.IsLeader() {
@@ -339,7 +339,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.Gr
 }
 
 // findSession finds the session that a call is for.
-func (s *Server) findSession(r *http.Request, g *grant.Grant) (*session, error) {
+func (s *Server) findSession(r *http.Request, g *grant.BackupGrant) (*session, error) {
 	s.mu.Lock()
 	x := s.sessions[g.Name]
 	s.mu.Unlock()
@@ -349,7 +349,7 @@ func (s *Server) findSession(r *http.Request, g *grant.Grant) (*session, error) 
 	return x, nil
 }
 
-func (s *Server) findGroup(r *http.Request, g *grant.Grant) (*session, *pinned, error) {
+func (s *Server) findGroup(r *http.Request, g *grant.BackupGrant) (*session, *pinned, error) {
 	x, err := s.findSession(r, g)
 	if err != nil {
 		return nil, nil, err

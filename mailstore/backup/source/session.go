@@ -33,7 +33,7 @@ var (
 // session is one puller's view of every group.
 type session struct {
 	id     string
-	grant  grant.Grant
+	grant  grant.BackupGrant
 	sealer *wire.Sealer
 	begun  time.Time
 	pinned time.Time // when the last group was pinned
@@ -76,7 +76,7 @@ type chunk struct {
 }
 
 // openSession begins a session and ends any abandoned one of the same grant.
-func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Grant) (err error) {
+func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) (err error) {
 	to, err := grant.Recipients(g.Recipients)
 	if err != nil {
 		return err
@@ -239,7 +239,7 @@ func (x *session) release() error {
 }
 
 // serveChunkIDs lists the ids of a group's chunks, in order.
-func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
@@ -275,7 +275,7 @@ func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.
 }
 
 // serveChunks gives the chunks that the request numbers, ascending.
-func (s *Server) serveChunks(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveChunks(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
@@ -333,7 +333,7 @@ func (s *Server) sealOne(w http.ResponseWriter, x *session, p *pinned, n uint32,
 const listPiece = 1 << 15
 
 // serveBodyList lists the bodies that a group's messages need.
-func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
@@ -389,7 +389,7 @@ func (x *session) sendBodyList(w http.ResponseWriter, p *pinned) error {
 }
 
 // serveKeys gives the sealed keys.
-func (s *Server) serveKeys(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveKeys(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	x, err := s.findSession(r, g)
 	if err != nil {
 		return err
@@ -419,7 +419,7 @@ func (s *Server) serveKeys(w http.ResponseWriter, r *http.Request, g *grant.Gran
 }
 
 // finishSession signs the session's snapshot and ends the session.
-func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	x, err := s.findSession(r, g)
 	if err != nil {
 		return err
@@ -492,7 +492,7 @@ func (s *Server) buildCore(x *session) (*repo.Core, error) {
 }
 
 // confirmPull is called when the puller has stored its snapshot with all bodies.
-func (s *Server) confirmPull(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) confirmPull(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	s.updateStats(func(t *Stats) {
 		t.Finished++
 		t.Last = s.c.Now()

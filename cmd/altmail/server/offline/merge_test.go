@@ -117,7 +117,7 @@ func (h *history) checkRecovered(t *testing.T, nodes []*testSurvivor) {
 		}
 	}
 	hasBucket := newest[cluster.Directory] >= h.bucketAt
-	if nodes[0].NeedsClaim != hasBucket {
+	if nodes[0].HasBucket != hasBucket {
 		t.Errorf("the directory is not that of index %d", newest[cluster.Directory])
 	}
 	checked, err := Check(t.Context(), nodes[0].Config, h.Ring, h.id.Groups, true)

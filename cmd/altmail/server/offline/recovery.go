@@ -38,7 +38,7 @@ type Recovery struct {
 
 	// Run sets these. NeedsClaim means that there is a bucket. Stranded counts offloaded bodies
 	// although there is none, because this node's groups are from different times.
-	NeedsClaim bool
+	HasBucket  bool
 	Stranded   uint64
 	Rights     Rights
 	Unreadable Unreadable
@@ -107,8 +107,8 @@ func (r *Recovery) collectFindings(o *stores) error {
 	if err != nil {
 		return err
 	}
-	r.NeedsClaim = bucket.IsAttached()
-	if !r.NeedsClaim {
+	r.HasBucket = bucket.IsAttached()
+	if !r.HasBucket {
 		r.Stranded = bucket.Offloaded.Bodies
 	}
 	r.Unreadable, err = listUnreadable(context.Background(), r.Ring, o.states)

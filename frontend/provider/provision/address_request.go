@@ -12,35 +12,35 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// claimant is who asks for a new address.
-type claimant int
+// requester is who asks for a new address.
+type requester int
 
 const (
-	userClaim claimant = iota
-	tokenClaim
-	strangerClaim // somebody who signs up
-	importClaim   // the operator, with a list that others have written
-	operatorClaim // the operator, who overrides the rule
+	asUser requester = iota
+	asToken
+	asStranger // somebody who signs up
+	asImport   // the operator, with a list that others have written
+	asOperator // the operator, who overrides the rule
 )
 
-// isOperator reports whether the claimant is the operator, with or without a list.
-func (c claimant) isOperator() bool { return c == importClaim || c == operatorClaim }
+// isOperator reports whether the requester is the operator, with or without a list.
+func (c requester) isOperator() bool { return c == asImport || c == asOperator }
 
-func chooseClaimant(operator bool) claimant {
+func chooseRequester(operator bool) requester {
 	if operator {
-		return operatorClaim
+		return asOperator
 	}
-	return tokenClaim
+	return asToken
 }
 
-// claim asks for an address.
-type claim struct {
-	by      claimant
-	address string             // valid, and as the claimant wrote it
+// addressRequest asks for an address.
+type addressRequest struct {
+	by      requester
+	address string             // valid, and as the requester wrote it
 	account lookup.AccountInfo // zero for a new account
 }
 
-// objection is a reason to keep an address from a claimant.
+// objection is a reason to keep an address from a requester.
 type objection struct {
 	name   string // for the log and the audit log
 	kind   error  // of the refusal
@@ -53,7 +53,7 @@ var (
 		"is a reserved name: others, such as certificate authorities, may take its owner for the owner of the domain"}
 	providerName = &objection{"provider-name", mailstore.ErrNotPermitted,
 		"is a reserved name: users may take its owner for the provider"}
-	closedDomain = &objection{"closed-domain", mailstore.ErrNotPermitted, "is in a domain that is not open to the claimant"}
+	closedDomain = &objection{"closed-domain", mailstore.ErrNotPermitted, "is in a domain that is not open to the requester"}
 	movingDomain = &objection{"moving-domain", mailstore.ErrNotPermitted, "may be in use at the domain's other server"}
 	caughtDomain = &objection{"catch-all", mailstore.ErrNotPermitted,
 		"takes mail from the account that has the domain's catch-all"}
@@ -76,14 +76,14 @@ var errUnusualName = mailstore.NewError(mailstore.ErrBadName,
 
 const unavailable = "this address is not available"
 
-// checkClaim is the one rule for who may get an address (H29). Every call that gives out an address
+// checkRequest is the one rule for who may get an address (H29). Every call that gives out an address
 // passes it, with the directory up to date. The operator gets a note in place of an objection, and
 // the audit record names it. Users, strangers and tokens do not learn the reason of a refusal. In a
 // customer's own domain it refuses everybody: there AddDomainAddress gives out all addresses.
 //
-// Apply decides again whether the address is free and, unless the claimant is the operator,
+// Apply decides again whether the address is free and, unless the requester is the operator,
 // whether its domain has a look-alike.
-func (s *Addresses) checkClaim(ctx context.Context, c claim) (notes []string, err error) {
+func (s *Addresses) checkRequest(ctx context.Context, c addressRequest) (notes []string, err error) {
 	hidden, err := s.Directory.isHidden(ctx, c.address)
 	if err != nil {
 		return nil, err
@@ -111,13 +111,13 @@ func (s *Addresses) checkClaim(ctx context.Context, c claim) (notes []string, er
 	}
 	first := objections[0]
 	switch {
-	case c.by == operatorClaim:
+	case c.by == asOperator:
 		for _, o := range objections {
 			audit.AddDetail(ctx, "override="+o.name)
 			notes = append(notes, "! "+c.address+" "+o.reason)
 		}
 		return notes, nil
-	case c.by == importClaim:
+	case c.by == asImport:
 		var reasons []string
 		for _, o := range objections {
 			reasons = append(reasons, o.reason)
@@ -125,14 +125,14 @@ func (s *Addresses) checkClaim(ctx context.Context, c claim) (notes []string, er
 		return nil, mailstore.NewError(ErrObjection, "%s %s", c.address, strings.Join(reasons, "; it also "))
 	case first == unusualName:
 		return nil, errUnusualName
-	case c.by == tokenClaim:
+	case c.by == asToken:
 		s.Log.Info("refused an address to an API token", "rule", first.name)
 	}
 	return nil, mailstore.NewError(first.kind, unavailable)
 }
 
-// listObjections returns all that speaks against a claim.
-func (s *Addresses) listObjections(ctx context.Context, c claim) ([]*objection, error) {
+// listObjections returns all that speaks against a request.
+func (s *Addresses) listObjections(ctx context.Context, c addressRequest) ([]*objection, error) {
 	domain := lookup.RecipientDomain(c.address)
 	names, err := s.readProviderNames()
 	if err != nil {
@@ -182,9 +182,9 @@ func (s *Addresses) listObjections(ctx context.Context, c claim) ([]*objection, 
 	return out, nil
 }
 
-// isUnusual reports whether a name has characters that the claimant may not use. The operator's
+// isUnusual reports whether a name has characters that the requester may not use. The operator's
 // names need only a skeleton in ASCII, without which their look-alikes cannot be found.
-func isUnusual(c claim) bool {
+func isUnusual(c addressRequest) bool {
 	local, _, _ := lookup.SplitAddress(c.address)
 	if !c.by.isOperator() {
 		return !plainName.MatchString(local)
@@ -211,8 +211,8 @@ func (s *Addresses) listPublicDomains() ([]string, error) {
 
 // listOpenDomains returns the domains in which a user or a token may ask for an address. Any other
 // domain may be a customer's.
-func (s *Addresses) listOpenDomains(ctx context.Context, c claim, public []string) []string {
-	if c.by == userClaim {
+func (s *Addresses) listOpenDomains(ctx context.Context, c addressRequest, public []string) []string {
+	if c.by == asUser {
 		return s.listUserDomains(c.account)
 	}
 	if t, _ := ctx.Value(tokenKey{}).(tokenLimits); len(t.domains) > 0 {
@@ -267,7 +267,7 @@ func (s *Addresses) isCaughtByOther(domain string, id mailstore.AccountID) (bool
 // findLookAlike names another account that has an address for which a reader may take this one, or
 // returns "". The public domains count as one. For a token every private alias is another
 // account's, or the answer would show whose it is.
-func (s *Addresses) findLookAlike(c claim, public []string) (string, error) {
+func (s *Addresses) findLookAlike(c addressRequest, public []string) (string, error) {
 	local, _, _ := lookup.SplitAddress(c.address)
 	domains := []string{lookup.RecipientDomain(c.address)}
 	if slices.Contains(public, domains[0]) && local != lookup.CatchAll {
@@ -283,7 +283,7 @@ func (s *Addresses) findLookAlike(c claim, public []string) (string, error) {
 			return "", err
 		}
 		for _, similar := range all {
-			if similar.Account != c.account.ID || (similar.Private && c.by == tokenClaim) {
+			if similar.Account != c.account.ID || (similar.Private && c.by == asToken) {
 				return s.Lookup.NameAccount(similar.Account), nil
 			}
 		}
@@ -291,9 +291,9 @@ func (s *Addresses) findLookAlike(c claim, public []string) (string, error) {
 	return "", nil
 }
 
-// isOthersLogin reports whether a claim ends another account's login by the local part alone. With
+// isOthersLogin reports whether a request ends another account's login by the local part alone. With
 // provider.domain, each domain has its own names, so that is only worth a note to the operator.
-func (s *Addresses) isOthersLogin(c claim) (bool, error) {
+func (s *Addresses) isOthersLogin(c addressRequest) (bool, error) {
 	local, _, _ := lookup.SplitAddress(c.address)
 	owner, err := s.Lookup.FindLoginOwner(local)
 	if err != nil || owner == 0 || owner == c.account.ID {
@@ -304,7 +304,7 @@ func (s *Addresses) isOthersLogin(c claim) (bool, error) {
 	if provider == "" || s.Lookup.RequireLevel2("a name in two domains") != nil {
 		return true, nil
 	}
-	if c.by != operatorClaim {
+	if c.by != asOperator {
 		return false, nil
 	}
 	meant, err := s.Lookup.LoginAddress(local)

@@ -21,7 +21,7 @@ func (s *shop) listWays() map[string]func(address string) error {
 		return err
 	}
 	return map[string]func(string) error{
-		"page":    func(a string) error { return s.Addresses.ClaimAlias(s.ctx, s.Bo, a, "") },
+		"page":    func(a string) error { return s.Addresses.AddPrivateAlias(s.ctx, s.Bo, a, "") },
 		"sign-up": func(a string) error { return add(provision.NewAccount{Address: a, Password: goodPassword}) },
 		"address": func(a string) error { return dropValue(s.Addresses.AddAddress(asToken, bo, a, false)) },
 		"rename": func(a string) error {
@@ -42,7 +42,7 @@ func TestOneRuleForAddresses(t *testing.T) {
 		s.Store.AddAccount(address, "secret")
 	}
 	s.Is(s.Commit.AddAddress(s.ctx, s.Store.AddAccount("dan@caught.example", "secret"), "*@caught.example"), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, "former@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "former@example.org", ""), nil)
 	s.Is(s.Addresses.ReleaseAlias(s.ctx, s.Anna, "former@example.org"), nil)
 
 	const customers = "invoices@firm.example invoices@shop.example.org"
@@ -70,7 +70,7 @@ func TestOneRuleForAddresses(t *testing.T) {
 	}
 }
 
-func TestHonestClaims(t *testing.T) {
+func TestHonestRequests(t *testing.T) {
 	s := newShop(t)
 	ways := s.listWays()
 	for _, local := range strings.Fields("user1 user2 user10 user11 user100 user101 user110 dan clan dara clara åsa o'brien") {
@@ -116,7 +116,7 @@ func TestOperatorOverridesTheRule(t *testing.T) {
 	if err != nil || len(notes) != 1 || !strings.Contains(notes[0], "looks like") {
 		t.Errorf("notes %q, %v", notes, err)
 	}
-	// A repeated call for an address that the account has is no new claim.
+	// A repeated call for an address that the account has is no new request.
 	s.Is(dropValue(s.Addresses.AddAddress(s.ctx, bo, "a.nna@example.org", true)), nil)
 	s.Is(dropValue(s.Addresses.AddAddress(provision.ForToken(s.ctx, nil), bo, "a.nna@example.org", false)), nil)
 }
@@ -125,7 +125,7 @@ func TestLookAlikesRace(t *testing.T) {
 	for way := range newShop(t).listWays() {
 		s := newShop(t)
 		errs := s.race(
-			func() error { return s.Addresses.ClaimAlias(s.ctx, s.Anna, "shop@example.org", "") },
+			func() error { return s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "shop@example.org", "") },
 			func() error { return s.listWays()[way]("sh0p@example.org") })
 		if (errs[0] == nil) == (errs[1] == nil) || !errors.Is(errors.Join(errs[:]...), mailstore.ErrExists) {
 			t.Errorf("%s: results %v, want one success and one refusal", way, errs)
@@ -135,22 +135,22 @@ func TestLookAlikesRace(t *testing.T) {
 
 func TestLookAlikesEndWithTheReservation(t *testing.T) {
 	s := newShop(t)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, "shop@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, "shop@example.org", ""), nil)
 	s.Is(dropValue(s.Closures.EraseAccount(s.ctx, anna)), nil)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "sh0p@example.org", ""), mailstore.ErrExists)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "sh0p@example.org", ""), mailstore.ErrExists)
 	s.Is(dropValue(s.Addresses.ReleaseReservation(s.ctx, "shop@example.org")), nil)
 	s.Is(dropValue(s.Addresses.AddAddress(s.ctx, bo, "shop@example.org", true)), nil)
 	s.Is(dropValue(s.Lookup.Login(s.ctx, "shop@example.org")), nil) // it is no longer private
 
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "an.na@example.org", ""), mailstore.ErrExists)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "an.na@example.org", ""), mailstore.ErrExists)
 	s.AdvanceTime(366 * day)
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Bo, "an.na@example.org", ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Bo, "an.na@example.org", ""), nil)
 }
 
 func TestPrivateAliasAsMainAddress(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"
-	s.Is(s.Addresses.ClaimAlias(s.ctx, s.Anna, shop, ""), nil)
+	s.Is(s.Addresses.AddPrivateAlias(s.ctx, s.Anna, shop, ""), nil)
 	s.Is(dropValue(s.Lookup.Login(s.ctx, shop)), mailstore.ErrNoAccount)
 	s.Is(dropValue(s.Addresses.RenameAccount(s.ctx, provision.Rename{Old: anna, New: shop, Operator: true})), nil)
 	s.Is(dropValue(s.Lookup.Login(s.ctx, shop)), nil)
