@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/rogpeppe/go-internal/diff"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -24,7 +26,8 @@ func ReadGolden[T string | []byte](t testing.TB, path string, got T) T {
 // CheckGolden fails the test if got differs from the result of ReadGolden.
 func CheckGolden[T string | []byte](t testing.TB, path string, got T) {
 	t.Helper()
-	if string(got) != string(ReadGolden(t, path, got)) {
-		t.Errorf("%s differs; if that is intended, run the test with -update. Got:\n%s", path, got)
+	want := ReadGolden(t, path, got)
+	if changes := diff.Diff(path, []byte(want), "got", []byte(got)); changes != nil {
+		t.Errorf("%s differs; if that is intended, run the test with -update:\n%s", path, changes)
 	}
 }

@@ -29,7 +29,7 @@ func TestEveryStepIsListed(t *testing.T) {
 	for name, pattern := range map[string]string{
 		".ci/run":                    `(?m)^[^#\n]*run_chosen ([a-z ]+)`,
 		".github/workflows/test.yml": `(?m)^ +- ([a-z ]+)$`,
-		"CONTRIBUTING.md":            "(?m)^\\| `([a-z]+)` \\|",
+		"docs/development/tests.md":  "(?m)^\\| `([a-z]+)` \\|",
 	} {
 		listed := findInFile(t, name, pattern)
 		for _, step := range findInFile(t, ".ci/run", `(?m)^step_(\w+)\(`) {

@@ -40,7 +40,7 @@ func TestNamedDeclarations(t *testing.T) {
 	}
 	pages := readPages(t)
 	mention := regexp.MustCompile("`(\\w+)` in `([\\w/]+\\.go)`")
-	for _, page := range []string{"CONTRIBUTING.md", "docs/design/overview.md"} {
+	for _, page := range []string{"docs/development/recipes.md", "docs/design/overview.md"} {
 		mentions := mention.FindAllStringSubmatch(pages[page], -1)
 		if len(mentions) == 0 {
 			t.Errorf("%s names no declaration", page)

@@ -11,16 +11,19 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 )
 
-// layers maps each folder in the package table of CONTRIBUTING.md to the number of its row.
+// layerPage has the table of packages.
+const layerPage = "docs/development/packages.md"
+
+// layers maps each folder in the table of packages to the number of its row.
 type layers map[string]int
 
 func readLayers(t *testing.T) layers {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(root, "CONTRIBUTING.md"))
+	text, err := os.ReadFile(filepath.Join(root, layerPage))
 	testkit.NoError(t, err)
 	_, rest, found := strings.Cut(string(text), "| folder | purpose |\n|---|---|\n")
 	if !found {
-		t.Fatal("CONTRIBUTING.md has no table of packages")
+		t.Fatal(layerPage + " has no table of packages")
 	}
 	table, _, _ := strings.Cut(rest, "\n\n")
 	l := layers{}
@@ -69,13 +72,13 @@ func TestImportsPointDownTheTable(t *testing.T) {
 			continue
 		}
 		if l.findFolder(f.pkg) == "" {
-			t.Errorf("%s is in no folder of the table in CONTRIBUTING.md", f.path)
+			t.Errorf("%s is in no folder of the table in %s", f.path, layerPage)
 			continue
 		}
 		for _, imported := range f.imports() {
 			to, isOurs := strings.CutPrefix(imported, module+"/")
 			if isOurs && !l.allowsImport(f.pkg, to) {
-				t.Errorf("%s imports %s, which is not below it in the table in CONTRIBUTING.md", f.path, to)
+				t.Errorf("%s imports %s, which is not below it in the table in %s", f.path, to, layerPage)
 			}
 		}
 	}
