@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -141,11 +142,11 @@ func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, err
 		u.address += "@" + c.Domain
 	}
 	// Reject an invalid address here, or every import would fail at this line.
-	local, domain, ok := lookup.SplitAddress(u.address)
+	local, domain, ok := address.Split(u.address)
 	if !ok {
 		return nil, fmt.Errorf("%q is not an address", u.address)
 	}
-	if _, _, err := lookup.CleanAddress(local, domain); err != nil {
+	if _, _, err := address.ParseParts(local, domain); err != nil {
 		return nil, fmt.Errorf("user %q: %w", user, err)
 	}
 	if strings.Contains(local, lookup.CatchAll) {

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provider/provision"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -92,7 +93,7 @@ func TestListFilters(t *testing.T) {
 	} {
 		var names []string
 		for _, a := range listPages(t, srv, r) {
-			name, _, _ := lookup.SplitAddress(a.Addresses[0])
+			name, _, _ := address.Split(a.Addresses[0])
 			names = append(names, name)
 		}
 		slices.Sort(names)

@@ -9,13 +9,14 @@ import (
 
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // CleanName returns the canonical form of a domain's name, or an error that matches
 // mailstore.ErrBadName.
 func CleanName(name string) (string, error) {
-	domain, err := lookup.CleanDomain(name)
+	domain, err := address.CleanDomain(name)
 	if err != nil {
 		return "", mailstore.NewNameError(name, err)
 	}
@@ -51,7 +52,7 @@ func (s *Service) AddWithKeys(ctx context.Context, domain string, keys *sign.Pai
 		return err
 	}
 	// Whoever proves a registered domain also controls the names below it.
-	if err := s.RefuseOwned(lookup.FindOrganization(domain)); err != nil {
+	if err := s.RefuseOwned(address.FindOrganization(domain)); err != nil {
 		return err
 	}
 	if err := s.clearStaleLocation(ctx, domain); err != nil {
@@ -195,7 +196,7 @@ func (s *Service) countAddresses(ctx context.Context) (map[string]int, error) {
 		return nil, err
 	}
 	for _, g := range groups {
-		counts[lookup.RecipientDomain(g.Address)]++
+		counts[address.FindDomain(g.Address)]++
 	}
 	return counts, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/domain/zone"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -64,7 +65,7 @@ func (k *knownNodes) update(members []Member) {
 
 // cleanHost returns the canonical form of a full DNS name, or "" for any other name.
 func cleanHost(name string) string {
-	host, err := lookup.CleanDomain(name)
+	host, err := address.CleanDomain(name)
 	if err != nil || !strings.Contains(host, ".") {
 		return ""
 	}
@@ -214,7 +215,7 @@ func (v *survey) addCertificates(c Certificates) {
 		v.Served = append(v.Served, hex.EncodeToString(key[:]))
 	}
 	for _, issuer := range c.Issuers {
-		if name, err := lookup.CleanDomain(issuer); err == nil {
+		if name, err := address.CleanDomain(issuer); err == nil {
 			v.Issuers = append(v.Issuers, name)
 		}
 	}

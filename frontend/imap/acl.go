@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -24,7 +25,7 @@ func (c *call) resolveGrantee(identifier string) (mailstore.AccountID, error) {
 		// RFC 4314 section 2 makes negative rights optional.
 		return 0, no(goimap.ResponseCodeNoPerm, "Negative rights are not supported")
 	}
-	local, domain, ok := lookup.SplitAddress(identifier)
+	local, domain, ok := address.Split(identifier)
 	if !ok {
 		return 0, no(goimap.ResponseCodeCannot, "The identifier must be a user's address")
 	}

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -283,8 +284,8 @@ func (c *call) listSharedMailboxes() (out []found, err error) {
 // acceptsSharesOf reports whether the user wants to see the mailboxes that owner shares:
 // the user has subscribed to one, or both are in one of the sharing domains.
 func (s *clientSession) acceptsSharesOf(owner *lookup.Account, subscribed []string) bool {
-	_, theirs, _ := lookup.SplitAddress(owner.Address())
-	_, ours, _ := lookup.SplitAddress(s.account.Address())
+	_, theirs, _ := address.Split(owner.Address())
+	_, ours, _ := address.Split(s.account.Address())
 	isOurs := func(domain string) bool { return strings.EqualFold(domain, ours) }
 	if theirs == ours && slices.ContainsFunc(s.srv.config().SharingDomains, isOurs) {
 		return true

@@ -17,7 +17,7 @@ import (
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // maxNames bounds the PTR names that are resolved for one address.
@@ -219,7 +219,7 @@ func cleanDomain(name string) string {
 	if len(name) > 1024 {
 		return ""
 	}
-	domain, err := lookup.CleanDomain(name)
+	domain, err := address.CleanDomain(name)
 	if err != nil {
 		return ""
 	}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/host/boundary"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Bounds on the work for one message.
@@ -113,7 +114,8 @@ func (s *Signature) setNames(tag map[string]string) {
 	s.Domain, s.Selector = cleanDomain(tag["d"]), cleanSelector(tag["s"])
 	s.Identity = s.Domain
 	if id := tag["i"]; id != "" {
-		s.Identity = cleanDomain(id[strings.LastIndexByte(id, '@')+1:])
+		_, domain, _ := address.Cut(id)
+		s.Identity = cleanDomain(domain)
 	}
 	if b := tag["b"]; len(b) >= 8 && strings.Trim(b[:8], base64Letters) == "" {
 		s.Prefix = b[:8]

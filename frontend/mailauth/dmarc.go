@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // maxLabels is the length of the longest parent domain that a tree walk asks for. A walk
@@ -296,12 +297,11 @@ func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (r
 
 // confirmDestination returns the addresses that get the reports which the domain directs to one
 // address. It returns none if the address's host has not consented.
-func (d *discovery) confirmDestination(ctx context.Context, resolver *dns.Resolver, address string) ([]string, error) {
-	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
-	host := hostOf(address)
+func (d *discovery) confirmDestination(ctx context.Context, resolver *dns.Resolver, addr string) ([]string, error) {
+	host := address.FindDomain(addr)
 	sameOrganisation := d.compareOrganisation(ctx, resolver, host)
 	if sameOrganisation == Pass {
-		return []string{address}, nil
+		return []string{addr}, nil
 	}
 
 	consent, err := recordsAt(ctx, resolver, d.domain+"._report._dmarc."+host)
@@ -313,9 +313,9 @@ func (d *discovery) confirmDestination(ctx context.Context, resolver *dns.Resolv
 	}
 	replacements := consent[0].ReportTo
 	if len(replacements) == 0 {
-		return []string{address}, nil
+		return []string{addr}, nil
 	}
-	if slices.ContainsFunc(replacements, func(a string) bool { return hostOf(a) != host }) {
+	if slices.ContainsFunc(replacements, func(a string) bool { return address.FindDomain(a) != host }) {
 		return nil, nil
 	}
 	return replacements, nil

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"altmail.se/altmail/mailstore/address"
 )
 
 // maxDestinations limits the traffic that a domain can direct at others.
@@ -73,18 +75,18 @@ func parseAddresses(list string) (to []string) {
 		if i := strings.IndexAny(rest, "!?"); i >= 0 {
 			rest = rest[:i] // the size limit of RFC 7489, or header fields
 		}
-		address, err := url.PathUnescape(rest)
+		addr, err := url.PathUnescape(rest)
 		if err != nil {
 			continue
 		}
-		local, domain, _ := strings.Cut(address, "@")
+		local, domain, _ := address.Split(addr)
 		domain = cleanDomain(domain)
 		if domain == "" || !strings.EqualFold(scheme, "mailto") || !localPart.MatchString(local) {
 			continue
 		}
-		address = local + "@" + domain
-		if len(to) < maxDestinations && !slices.Contains(to, address) {
-			to = append(to, address)
+		addr = local + "@" + domain
+		if len(to) < maxDestinations && !slices.Contains(to, addr) {
+			to = append(to, addr)
 		}
 	}
 	return to

@@ -14,6 +14,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Bounds on the answers of one evaluation. The library bounds the queries (RFC 7208 section 4.6.4).
@@ -32,11 +33,11 @@ var senderMacro = regexp.MustCompile(`%\{[slhSLH]`)
 // splitSender returns the MAIL FROM identity (RFC 7208 section 2.4). A malformed domain is empty.
 func splitSender(e Envelope) (local, domain string) {
 	local, domain = "postmaster", e.Helo
-	if at := strings.LastIndexByte(e.From, '@'); at >= 0 {
-		domain = e.From[at+1:]
+	if before, after, found := address.Cut(e.From); found {
+		domain = after
 		// The library would take the text after the first "@" for the domain.
-		if strings.IndexByte(e.From, '@') == at {
-			local = e.From[:at]
+		if !strings.Contains(before, "@") {
+			local = before
 		}
 	}
 	return local, cleanDomain(domain)

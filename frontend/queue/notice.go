@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/frontend/queue/dsn"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -102,7 +103,7 @@ func (n *senderNotice) buildMessage(ctx context.Context) (*commit.Message, error
 		report.To = e.Forwarded
 		report.Forwarded = true
 	}
-	report.Domain = lookup.RecipientDomain(report.To)
+	report.Domain = address.FindDomain(report.To)
 	// A message that cannot be read is reported without its text.
 	if text, err := readStart(ctx, e, dsn.MaxOriginal); err == nil {
 		report.Original = text
@@ -270,7 +271,7 @@ func (r *Runner) alertUser(ctx context.Context, op cluster.OpID, id mailstore.Ac
 	if err != nil {
 		return err
 	}
-	raw := notice.Compose(r.config().Brand.ReadProvider(), lookup.RecipientDomain(a.Address()),
+	raw := notice.Compose(r.config().Brand.ReadProvider(), address.FindDomain(a.Address()),
 		"<"+a.Address()+">", what.subject, what.text, time.Now())
 	return r.deliverNotice(ctx, op, id, raw)
 }
@@ -283,7 +284,7 @@ func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID st
 	report := dsn.Report{
 		Host:     r.config().Host,
 		Provider: r.config().Brand.ReadProvider(),
-		Domain:   lookup.RecipientDomain(e.From),
+		Domain:   address.FindDomain(e.From),
 		To:       e.From,
 		QueueID:  queueID,
 		EnvID:    e.EnvID,

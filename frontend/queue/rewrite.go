@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -51,9 +52,9 @@ func (r *Runner) wouldVouch(e *lookup.Entry, body *lookup.Body) (bool, error) {
 	}
 	for _, field := range message.LookupAll(header, "From") {
 		for name := range message.NamedDomains(field) {
-			org := lookup.FindOrganization(lookup.RecipientDomain("x@" + name))
+			org := address.FindOrganization(address.FindDomain("x@" + name))
 			isOwn := func(hello string) bool {
-				return hello != "" && lookup.FindOrganization(strings.ToLower(hello)) == org
+				return hello != "" && address.FindOrganization(strings.ToLower(hello)) == org
 			}
 			if !isOwn(r.config().Host) && !slices.ContainsFunc(r.config().HelloNames, isOwn) {
 				continue

@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // AllDestinations is the destination that matches all mail.
@@ -60,7 +60,7 @@ func CleanDestination(s string) (string, error) {
 		return s, nil
 	}
 	name := strings.TrimPrefix(s, "*.")
-	clean, err := lookup.CleanDomain(name)
+	clean, err := address.CleanDomain(name)
 	if err != nil {
 		return "", err
 	}

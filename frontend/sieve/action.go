@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -196,7 +198,7 @@ func (r *run) specialUseExists(n *node) bool {
 
 // parseAddress reads the address of RFC 5228 section 2.4.2.3. It returns the form for
 // the envelope, with the domain in lower case, or "".
-func parseAddress(s string) (address, name string) {
+func parseAddress(s string) (addr, name string) {
 	if len(s) > 4*maxAddress || !utf8.ValidString(s) {
 		return "", ""
 	}
@@ -204,12 +206,12 @@ func parseAddress(s string) (address, name string) {
 	if err != nil || strings.HasSuffix(strings.TrimSpace(s), ";") {
 		return "", ""
 	}
-	at := strings.LastIndexByte(a.Address, '@')
-	address = joinAddress(a.Address[:at], lower(a.Address[at+1:]))
-	if len(address) > maxAddress || strings.ContainsFunc(address, isControl) {
+	local, domain, _ := address.Cut(a.Address)
+	addr = address.Quote(local, lower(domain))
+	if len(addr) > maxAddress || strings.ContainsFunc(addr, isControl) {
 		return "", ""
 	}
-	return address, a.Name
+	return addr, a.Name
 }
 
 func isControl(r rune) bool { return r < ' ' || r == 0x7f }

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/message/notice"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -52,24 +53,23 @@ func (r *run) vacationEntity(reason string) (b []byte) {
 // replyAuthor returns the address and the From field of an automatic message. It ignores a :from
 // that the account may not send as (RFC 5230 section 4.3). The same holds for the default, because
 // an account also receives mail for addresses of others. Nobody may send as somebody else (P11).
-func (r *run) replyAuthor(n *node, otherwise string) (address, value string) {
-	choose := func(address string) string {
-		local, domain := splitAddress(address)
-		sender := callHost(r, r.Host.ChooseSender, local+"@"+domain)
-		at := strings.LastIndexByte(sender, '@')
-		return joinAddress(sender[:at], sender[at+1:])
+func (r *run) replyAuthor(n *node, otherwise string) (addr, value string) {
+	choose := func(addr string) string {
+		local, domain := splitAddress(addr)
+		local, domain, _ = address.Cut(callHost(r, r.Host.ChooseSender, local+"@"+domain))
+		return address.Quote(local, domain)
 	}
-	address, name := parseAddress(r.tagValue(n, "from"))
-	if address == "" || choose(address) != address {
-		address = choose(otherwise)
+	addr, name := parseAddress(r.tagValue(n, "from"))
+	if addr == "" || choose(addr) != addr {
+		addr = choose(otherwise)
 	}
-	address = message.EncodeDomain(address)
+	addr = address.EncodeDomain(addr)
 	name = message.TruncateText(message.FlattenText(name), 200)
 	if name == "" {
-		return address, "<" + address + ">"
+		return addr, "<" + addr + ">"
 	}
-	local, domain := splitAddress(address)
-	return address, (&mail.Address{Name: name, Address: local + "@" + domain}).String()
+	local, domain := splitAddress(addr)
+	return addr, (&mail.Address{Name: name, Address: local + "@" + domain}).String()
 }
 
 // addOutgoing adds a message. A missing :fcc mailbox costs only the copy.
@@ -159,11 +159,11 @@ func (r *run) findOwnAddress(own []string, alias string) (string, bool) {
 }
 
 // headerRecipients yields the addresses in the recipient fields of the message.
-func (r *run) headerRecipients(yield func(address string) bool) {
+func (r *run) headerRecipients(yield func(addr string) bool) {
 	for _, name := range []string{"to", "cc", "bcc", "resent-to", "resent-cc", "resent-bcc"} {
 		for _, value := range r.fieldValues(0, name) {
 			for local, domain := range r.addresses(value) {
-				if !yield(joinAddress(local, domain)) {
+				if !yield(address.Quote(local, domain)) {
 					return
 				}
 			}
@@ -318,7 +318,7 @@ func (r *run) composeReply(n *node, own, to string) (author string, raw []byte) 
 	author, from := r.replyAuthor(n, own)
 	header := r.formatHeader(notice.Header{
 		From:          from,
-		To:            "<" + message.EncodeDomain(to) + ">",
+		To:            "<" + address.EncodeDomain(to) + ">",
 		Subject:       subject,
 		Fields:        r.threadFields() + "X-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n",
 		AutoSubmitted: notice.AutoReplied,
@@ -442,7 +442,7 @@ func (r *run) notify(n *node) {
 	for _, to := range method.to {
 		isBarred := r.NoReply && strings.EqualFold(to, sender)
 		if indexFold(r.notified, to) < 0 && !isBarred {
-			m.To = append(m.To, message.EncodeDomain(to))
+			m.To = append(m.To, address.EncodeDomain(to))
 			r.notified = append(r.notified, to)
 			m.Computed = m.Computed || (r.isComputed(n, to) && !slices.Contains(written, to))
 		}

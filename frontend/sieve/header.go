@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -52,11 +53,11 @@ func hasName(f *message.Field, name string) bool {
 func (r *run) fieldValues(part int, name string) (values [][]byte) {
 	if part == 0 && strings.EqualFold(name, "return-path") {
 		// Delivery adds this field in front of the message.
-		return [][]byte{[]byte("<" + message.EncodeDomain(r.From) + ">")}
+		return [][]byte{[]byte("<" + address.EncodeDomain(r.From) + ">")}
 	}
 	if part == 0 && strings.EqualFold(name, "delivered-to") {
 		// The prefix names all recipients of this copy, and the script runs for each.
-		values = append(values, []byte(message.EncodeDomain(r.To)))
+		values = append(values, []byte(address.EncodeDomain(r.To)))
 	} else if part == 0 {
 		r.spendBudget(len(r.Prefix))
 		for f := range message.Fields(r.Prefix) {
@@ -174,14 +175,6 @@ func checkAddress(_ *compiler, n *node) {
 	}
 }
 
-// joinAddress quotes the local part if it is not a dot-atom.
-func joinAddress(local, domain string) string {
-	if strings.ContainsAny(local, " \t\"(),:;<>@[\\]") || strings.Contains("."+local+".", "..") {
-		local = `"` + escapeSpecials(local, `"\`) + `"`
-	}
-	return local + "@" + domain
-}
-
 // addressPart returns the part of an address that a test asks for. An address without a
 // separator has no detail (RFC 5233 section 4).
 func addressPart(n *node, local, domain string) (string, bool) {
@@ -196,7 +189,7 @@ func addressPart(n *node, local, domain string) (string, bool) {
 	case n.hasTag("detail"):
 		return detail, separated
 	}
-	return joinAddress(local, domain), true
+	return address.Quote(local, domain), true
 }
 
 func wholeAddress(n *node) bool {
@@ -242,17 +235,17 @@ func checkEnvelope(_ *compiler, n *node) {
 }
 
 // splitAddress splits an address of the envelope and unquotes its local part.
-func splitAddress(address string) (local, domain string) {
-	at := strings.LastIndexByte(address, '@')
-	if at < 0 {
-		return address, ""
+func splitAddress(addr string) (local, domain string) {
+	local, domain, found := address.Cut(addr)
+	if !found {
+		return addr, ""
 	}
-	if strings.HasPrefix(address, `"`) {
-		if list := message.ParseAddresses([]byte(address)); len(list) == 1 {
-			return string(list[0].Mailbox), address[at+1:]
+	if strings.HasPrefix(addr, `"`) {
+		if list := message.ParseAddresses([]byte(addr)); len(list) == 1 {
+			return string(list[0].Mailbox), domain
 		}
 	}
-	return address[:at], address[at+1:]
+	return local, domain
 }
 
 func (r *run) testEnvelope(n *node) bool {

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -182,7 +183,7 @@ func TestPaths(t *testing.T) {
 	} {
 		got := ""
 		if local, domain, ok := cleanPath(in, true); ok {
-			got = quotePath(local, domain)
+			got = address.Quote(local, domain)
 		}
 		if got != want {
 			t.Errorf("%q: %q, want %q", in, got, want)

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -54,7 +55,7 @@ type forwardedMessage struct {
 
 // Prepare sets UTF8 and Rewrite in the envelope of a copy that an account sends on for one of
 // its addresses. Its errors come from the directory and from signing.
-func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, address string, e *mailstore.Envelope) error {
+func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, addr string, e *mailstore.Envelope) error {
 	e.UTF8 = m.UTF8 && hasUTF8LocalPart(m.Raw)
 	if m.Removed != nil {
 		e.Rewrite = &mailstore.Rewrite{Fields: m.Removed}
@@ -64,12 +65,12 @@ func (m *forwardedMessage) Prepare(ctx context.Context, a *lookup.Account, addre
 	if d := &m.Auth.DMARC; !d.Enforced || (d.Status != mailauth.Pass && !m.Vouched) {
 		return nil
 	}
-	sender, err := a.ChooseSender(ctx, address)
+	sender, err := a.ChooseSender(ctx, addr)
 	if err != nil {
 		return err
 	}
-	local, _, _ := lookup.SplitAddress(sender)
-	r, err := m.rewriteOnce(e.Prefix, local, lookup.RecipientDomain(sender))
+	local, _, _ := address.Split(sender)
+	r, err := m.rewriteOnce(e.Prefix, local, address.FindDomain(sender))
 	if err != nil {
 		return err
 	}

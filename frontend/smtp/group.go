@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -149,9 +150,9 @@ func (tx *transaction) isReachedGroup(address string) bool {
 }
 
 // foldAddress returns an address in lower case and without its subaddress.
-func foldAddress(address string) string {
-	local, _, _ := lookup.SplitAddress(address)
-	return lookup.CutSubaddress(strings.ToLower(local)) + "@" + lookup.RecipientDomain(address)
+func foldAddress(addr string) string {
+	local, _, _ := address.Split(addr)
+	return address.CutSubaddress(strings.ToLower(local)) + "@" + address.FindDomain(addr)
 }
 
 // admitMember prepares a member like the recipient of its main address. Every error is temporary.
@@ -220,19 +221,19 @@ func (tx *transaction) dropReachedMembers(siblings queue.Siblings) error {
 	}
 	store := tx.cfg.Outbound.Lookup
 	var reached []mailstore.AccountID
-	for _, address := range slices.Concat(siblings.Delivered, siblings.Pending) {
-		isHere, err := store.IsDeliveredHere(address)
+	for _, addr := range slices.Concat(siblings.Delivered, siblings.Pending) {
+		isHere, err := store.IsDeliveredHere(addr)
 		if err != nil {
 			return err
 		}
 		if !isHere {
 			continue
 		}
-		local, domain, _ := lookup.SplitAddress(address)
+		local, domain, _ := address.Split(addr)
 		t, err := store.ResolveWithFallbacks(local, domain)
 		found, isGroup := errors.AsType[*lookup.GroupError](err)
 		switch {
-		case isGroup && slices.Contains(siblings.Delivered, address):
+		case isGroup && slices.Contains(siblings.Delivered, addr):
 			reached = append(reached, found.Group.Members...)
 		case err == nil:
 			reached = append(reached, t.Account)

@@ -11,6 +11,7 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -42,7 +43,7 @@ func (c *identity) spendCheck(n int) bool {
 // localDomain returns the canonical form of a local domain, or "" for any other name.
 func (c *identity) localDomain(name string) (string, *gosmtp.SMTPError) {
 	cfg := c.s.srv.config()
-	domain, err := lookup.CleanDomain(name)
+	domain, err := address.CleanDomain(name)
 	if err != nil || cfg.LocalDomain == nil {
 		return "", nil // a malformed domain is not local
 	}
@@ -88,7 +89,7 @@ func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
 		if !c.spendCheck(len(name)) {
 			return errIdentities
 		}
-		domain, err := lookup.CleanDomain(name)
+		domain, err := address.CleanDomain(name)
 		if err == nil && c.isProven(domain) {
 			continue
 		}
@@ -115,7 +116,7 @@ func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 		return nil
 	}
 	for name := range listAuthorDomains(value) {
-		if domain, err := lookup.CleanDomain(name); err == nil && c.isProven(domain) {
+		if domain, err := address.CleanDomain(name); err == nil && c.isProven(domain) {
 			return nil // a proven author is the only domain in its field
 		}
 		if !c.spendCheck(len(name)) {
@@ -152,7 +153,7 @@ func (c *identity) wouldVouchFor(name string) (bool, *gosmtp.SMTPError) {
 	if local != "" || answer != nil {
 		return local != "", answer
 	}
-	domain, err := lookup.CleanDomain(name)
+	domain, err := address.CleanDomain(name)
 	if err != nil {
 		return false, nil // what is not a domain aligns with nothing
 	}
@@ -203,11 +204,11 @@ func (c *identity) findParentHere(name string) (string, *gosmtp.SMTPError) {
 // domain, and for a bounce those of the host name (RFC 9989 section 4.4).
 func (c *identity) wouldAlign(domain string) (bool, error) {
 	cfg := c.s.srv.config()
-	org := lookup.FindOrganization(domain)
+	org := address.FindOrganization(domain)
 	if cfg.Outbound == nil {
 		return false, nil
 	}
-	if c.tx.from == "" && org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) {
+	if c.tx.from == "" && org == address.FindOrganization(strings.ToLower(cfg.Hostname)) {
 		return true, nil
 	}
 	return cfg.Outbound.Lookup.HasOrganization(org)
@@ -233,7 +234,7 @@ func (c *identity) checkOwnedField(value []byte) *gosmtp.SMTPError {
 }
 
 func (c *identity) checkOwnership(local, domain string) *gosmtp.SMTPError {
-	if quotePath(local, domain) == c.tx.from {
+	if address.Quote(local, domain) == c.tx.from {
 		return nil // checked at MAIL
 	}
 	if !c.spendCheck(0) {

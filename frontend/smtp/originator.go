@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/smtp/junk"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -42,12 +43,12 @@ func (s *session) completeRecipient(to string) string {
 	if s.user == nil {
 		return to
 	}
-	local, domain, _ := splitPath(to)
+	local, domain, _ := address.Split(to)
 	switch strings.ToLower(domain) {
 	case "localhost", "localhost.localdomain":
 		return s.user.Address
 	case noDomain:
-		return local + "@" + lookup.RecipientDomain(s.user.Address)
+		return local + "@" + address.FindDomain(s.user.Address)
 	}
 	return to
 }
@@ -55,7 +56,7 @@ func (s *session) completeRecipient(to string) string {
 // completeSender replaces an envelope sender such as root@box with the user's address (RFC 6409
 // section 8.8).
 func (s *session) completeSender(from string) (string, *gosmtp.SMTPError) {
-	local, domain, ok := splitPath(from)
+	local, domain, ok := address.Split(from)
 	if !ok || s.user == nil {
 		return from, nil
 	}
@@ -68,7 +69,7 @@ func (s *session) completeSender(from string) (string, *gosmtp.SMTPError) {
 
 // ownAddress returns the address that a submitted message is sent from.
 func (s *session) ownAddress(tx *transaction) string {
-	return message.EncodeDomain(cmp.Or(tx.from, quoteAddress(s.user.Address)))
+	return address.EncodeDomain(cmp.Or(tx.from, quoteAddress(s.user.Address)))
 }
 
 // isPrivateHost reports whether a domain, which may be empty, means something only on the
@@ -113,9 +114,9 @@ func (c *identity) isOurs(name string) (bool, *gosmtp.SMTPError) {
 	if !ok {
 		return false, nil
 	}
-	org := lookup.FindOrganization(domain)
+	org := address.FindOrganization(domain)
 	if strings.Contains(domain, ".") {
-		if org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) || cfg.isMemberHost(domain) {
+		if org == address.FindOrganization(strings.ToLower(cfg.Hostname)) || cfg.isMemberHost(domain) {
 			return true, nil
 		}
 	}
@@ -130,7 +131,7 @@ func (c *identity) isOurs(name string) (bool, *gosmtp.SMTPError) {
 func findValidSuffix(name string) (string, bool) {
 	name = trimLongName(name)
 	for name != "" {
-		if domain, err := lookup.CleanDomain(name); err == nil {
+		if domain, err := address.CleanDomain(name); err == nil {
 			return domain, true
 		}
 		_, name, _ = strings.Cut(name, ".")
@@ -230,7 +231,7 @@ func (c *identity) completeRecipientField(f *submittedField) {
 	}
 	before, local, domain, after := m[1], m[2], m[3], m[4]
 	if domain == nil {
-		f.value = slices.Concat(before, local, []byte("@"+lookup.RecipientDomain(c.s.user.Address)), after)
+		f.value = slices.Concat(before, local, []byte("@"+address.FindDomain(c.s.user.Address)), after)
 		f.changed = true
 	}
 }
@@ -334,7 +335,7 @@ func isOneDomain(value []byte) bool {
 		if a.Host == nil {
 			continue // start or end of a group
 		}
-		domain, err := lookup.CleanDomain(string(a.Host))
+		domain, err := address.CleanDomain(string(a.Host))
 		first = cmp.Or(first, domain)
 		if err != nil || domain != first {
 			return false

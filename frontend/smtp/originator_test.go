@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -161,14 +162,14 @@ func TestOnlyLocalPartsNeedSMTPUTF8(t *testing.T) {
 		{from, to, "Subject: no From"},
 		{from + " SMTPUTF8", "<åsa@far.example>", "From: root"},
 	} {
-		if e, text := s.submit(c[0], c[1], c[2]); e.UTF8 || notASCII(text) || !strings.Contains(text, "d=xn--blbr-noae.example;") {
+		if e, text := s.submit(c[0], c[1], c[2]); e.UTF8 || !address.IsASCII(text) || !strings.Contains(text, "d=xn--blbr-noae.example;") {
 			t.Errorf("SMTPUTF8 is %t for\n%s", e.UTF8, text)
 		}
 	}
 	if e, _ := s.submit(from+" SMTPUTF8", to, "Cc: åsa@far.example"); !e.UTF8 {
 		t.Error("a local part in the header needs SMTPUTF8")
 	}
-	if got := string(accountFields("a@blåbär.example", []string{"b@blåbär.example"})); notASCII(got) {
+	if got := string(accountFields("a@blåbär.example", []string{"b@blåbär.example"})); !address.IsASCII(got) {
 		t.Errorf("prefix %q", got)
 	}
 }

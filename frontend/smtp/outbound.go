@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	gosmtp "github.com/emersion/go-smtp"
 
@@ -17,6 +16,7 @@ import (
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -53,7 +53,7 @@ func (s *session) isRemote(ctx context.Context, tx *transaction, local, domain s
 	if cfg.Role != Submission || cfg.Outbound == nil || strings.EqualFold(domain, cfg.Hostname) {
 		return false, nil
 	}
-	clean, err := lookup.CleanDomain(domain)
+	clean, err := address.CleanDomain(domain)
 	if err != nil {
 		return false, errDomain
 	}
@@ -134,7 +134,7 @@ func (s *session) routeReturned(ctx context.Context, tx *transaction, r *rcpt, a
 	if r.probe {
 		return nil
 	}
-	local, domain, _ := splitPath(a.Address())
+	local, domain, _ := address.Split(a.Address())
 	r.Recipient, err = s.srv.config().Directory.Route(ctx, local, domain, size)
 	return err
 }
@@ -192,7 +192,7 @@ func (s *session) signMessage(tx *transaction, raw []byte, id string) ([]byte, *
 	}
 	domain := facts.Domain
 	if tx.outsideAuthor {
-		domain = lookup.RecipientDomain(s.ownAddress(tx))
+		domain = address.FindDomain(s.ownAddress(tx))
 	}
 	fields, err := cfg.Outbound.Keys.Sign(domain, raw)
 	if err != nil {
@@ -203,28 +203,16 @@ func (s *session) signMessage(tx *transaction, raw []byte, id string) ([]byte, *
 	return slices.Concat(fields, raw), nil
 }
 
-// wireAddress returns an address with its domain in ASCII, which needs no SMTPUTF8.
-func wireAddress(address string) string {
-	if domain := lookup.RecipientDomain(address); domain != "" {
-		return address[:strings.LastIndexByte(address, '@')+1] + domain
-	}
-	return address
-}
-
-func notASCII(s string) bool {
-	return strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
-}
-
 // queueEnvelope returns the envelope of a queued message. It asks for SMTPUTF8 only if needed,
 // because a server without that extension must refuse the message.
 func (tx *transaction) queueEnvelope(m *commit.Message, from string, to []mailstore.Addressee) mailstore.Envelope {
 	if tx.facts == nil {
 		tx.facts = new(sign.Inspect(m.Raw))
 	}
-	e := mailstore.Envelope{From: wireAddress(from), EightBit: tx.facts.EightBit, RequireTLS: tx.requireTLS}
-	e.UTF8 = tx.facts.UTF8 || notASCII(e.From)
+	e := mailstore.Envelope{From: address.WithCleanDomain(from), EightBit: tx.facts.EightBit, RequireTLS: tx.requireTLS}
+	e.UTF8 = tx.facts.UTF8 || !address.IsASCII(e.From)
 	for _, a := range to {
-		a.Address = wireAddress(a.Address)
+		a.Address = address.WithCleanDomain(a.Address)
 		if !slices.ContainsFunc(e.To, func(b mailstore.Addressee) bool { return a.Address == b.Address }) {
 			e.To = append(e.To, a)
 		}
@@ -248,7 +236,7 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 				continue
 			}
 			if r.byOperator {
-				exempt = append(exempt, wireAddress(quoteAddress(target)))
+				exempt = append(exempt, address.WithCleanDomain(quoteAddress(target)))
 			}
 			to = append(to, mailstore.Addressee{Address: quoteAddress(target)})
 			if first == nil {
@@ -306,9 +294,9 @@ func (s *session) checkForwarding(tx *transaction, m *commit.Message, id string,
 	return loopField, ""
 }
 
-func quoteAddress(address string) string {
-	local, domain, _ := splitPath(address)
-	return quotePath(local, domain)
+func quoteAddress(addr string) string {
+	local, domain, _ := address.Split(addr)
+	return address.Quote(local, domain)
 }
 
 func (s *session) logNotForwarded(id string, a mailstore.AccountID, reason string) {

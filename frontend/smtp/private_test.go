@@ -12,8 +12,8 @@ import (
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
-	"altmail.se/altmail/mailstore/lookup"
 )
 
 // newPrivateProvider returns a provider that runs scripts. Anna has the private aliases shop and forum.
@@ -46,7 +46,7 @@ func TestCopiesDoNotLinkPrivateAliases(t *testing.T) {
 			entries, texts := p.queue(3)
 			seen := []string{fmt.Sprintf("fwd=%x", uint64(p.anna.ID())), "fwd=" + p.anna.ID().String()}
 			for i, e := range entries {
-				local, domain, _ := lookup.SplitAddress(e.From)
+				local, domain, _ := address.Split(e.From)
 				if a, err := p.s.Lookup.Returned(t.Context(), local, domain, time.Unix(0, 0)); err != nil || a.ID() != p.anna.ID() {
 					t.Errorf("the bounce to %s: %v", e.From, err)
 				}

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue/refusal"
 	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -48,7 +49,7 @@ func (s *session) routeOutside(ctx context.Context, tx *transaction, r *rcpt, lo
 	if out == nil {
 		return nil
 	}
-	clean := lookup.RecipientDomain(r.address)
+	clean := address.FindDomain(r.address)
 	location, err := out.Lookup.LocateDomain(clean)
 	if err != nil || location != lookup.Partly {
 		return err
@@ -82,14 +83,14 @@ func (s *session) routeOutside(ctx context.Context, tx *transaction, r *rcpt, lo
 
 // deferIfElsewhere makes the refusal of an unknown or closed address temporary if its domain is
 // elsewhere. This cluster may be the backup MX of a server that has the address.
-func (tx *transaction) deferIfElsewhere(address string, refused error) error {
+func (tx *transaction) deferIfElsewhere(addr string, refused error) error {
 	if tx.cfg.Role != MX || tx.cfg.Outbound == nil {
 		return refused
 	}
 	if answer := routeReply(MX, refused); answer != errUnknown && answer != errClosed {
 		return refused
 	}
-	settings, err := tx.cfg.Outbound.Lookup.ReadDomainSettings(lookup.RecipientDomain(address))
+	settings, err := tx.cfg.Outbound.Lookup.ReadDomainSettings(address.FindDomain(addr))
 	if err != nil {
 		return err
 	}
@@ -174,8 +175,8 @@ func (tx *transaction) checkRelayedAuthor() error {
 	if !tx.impostor || !tx.forward.Auth.Ran() { // a trusted client answers for its mail
 		return nil
 	}
-	domain := lookup.RecipientDomain(tx.from)
-	isOurs, err := tx.cfg.Outbound.Lookup.HasOrganization(lookup.FindOrganization(domain))
+	domain := address.FindDomain(tx.from)
+	isOurs, err := tx.cfg.Outbound.Lookup.HasOrganization(address.FindOrganization(domain))
 	if err != nil {
 		return err
 	}

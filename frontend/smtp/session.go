@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -280,7 +281,7 @@ func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error 
 			}
 			return errSender
 		}
-		tx.from = quotePath(local, domain)
+		tx.from = address.Quote(local, domain)
 	}
 	if cfg.Role == Submission {
 		if err := s.maySend(from); err != nil {
@@ -389,7 +390,7 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 	}
 	ctx, cancel := context.WithTimeout(s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
-	r := rcpt{key: to, address: quotePath(local, domain), original: opts.OriginalRecipient}
+	r := rcpt{key: to, address: address.Quote(local, domain), original: opts.OriginalRecipient}
 	if len(r.original) > maxORCPT {
 		return errParameter
 	}

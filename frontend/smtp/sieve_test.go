@@ -11,8 +11,8 @@ import (
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
-	"altmail.se/altmail/mailstore/lookup"
 )
 
 func TestRuleForOneAddressSparesAnother(t *testing.T) {
@@ -130,7 +130,7 @@ func TestAutomaticMailHasAnOwnAuthor(t *testing.T) {
 			p.connect(MX).talk(dialogue("<x@example.com>", "<"+x.to+">", "To: "+x.header+x.to, "250"))
 			_, texts := p.queue(2)
 			for _, text := range texts {
-				if !strings.Contains(text, "DKIM-Signature: d="+lookup.RecipientDomain(x.want)+"\r\nFrom: <"+x.want+">") {
+				if !strings.Contains(text, "DKIM-Signature: d="+address.FindDomain(x.want)+"\r\nFrom: <"+x.want+">") {
 					t.Errorf("want mail from %s, got %q", x.want, text)
 				}
 			}
@@ -147,7 +147,7 @@ func TestReturnPathBelongsToOneDomain(t *testing.T) {
 	c := p.connect(MX)
 	c.talk(dialogue("<x@example.com>", "<ceo@shop.example>", "Subject: s", "250"))
 	entries, _ := p.queue(1)
-	local, domain, _ := splitPath(entries[0].From)
+	local, domain, _ := address.Split(entries[0].From)
 	if domain != "here.example" {
 		t.Errorf("a catch-all sends from %s", entries[0].From)
 	}

@@ -8,6 +8,7 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -56,7 +57,7 @@ func (s *session) isAlwaysReachable(tx *transaction, r *rcpt) bool {
 
 // isPostmaster reports whether a recipient is one of the provider's role addresses (RFC 2142).
 func (s *session) isPostmaster(r *rcpt) bool {
-	if local, _, _ := strings.Cut(strings.ToLower(r.address), "@"); local != "postmaster" && local != "abuse" {
+	if local, _, _ := address.Split(strings.ToLower(r.address)); local != "postmaster" && local != "abuse" {
 		return false
 	}
 	t, err := s.srv.config().Outbound.Lookup.Postmaster()

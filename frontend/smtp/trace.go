@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -33,13 +34,13 @@ const maxPrefix = 2 << 10
 func accountFields(from string, to []string) []byte {
 	const field = "Delivered-To: "
 	for i := range to {
-		to[i] = message.EncodeDomain(to[i])
+		to[i] = address.EncodeDomain(to[i])
 	}
 	slices.Sort(to)
 	to = slices.Compact(to)
-	b := []byte("Return-Path: <" + message.EncodeDomain(from) + ">\r\n" + field + to[0] + "\r\n")
-	for _, address := range to[1:] {
-		line := field + address + "\r\n"
+	b := []byte("Return-Path: <" + address.EncodeDomain(from) + ">\r\n" + field + to[0] + "\r\n")
+	for _, addr := range to[1:] {
+		line := field + addr + "\r\n"
 		if len(b)+len(line) > maxPrefix {
 			break
 		}
@@ -308,12 +309,12 @@ func (s *session) receivedField(b *bytes.Buffer, tx *transaction, id string) {
 	}
 	b.WriteString("Received: ")
 	if s.srv.config().Role != Submission { // a user's address and host name are private
-		helo := traceName(message.EncodeDomain(s.conn.Hostname()))
+		helo := traceName(address.EncodeDomain(s.conn.Hostname()))
 		fmt.Fprintf(b, "from %s (%s)\r\n\t", helo, traceAddr(s.link.remote))
 	}
 	fmt.Fprintf(b, "by %s with %s id %s", s.srv.config().Hostname, with, id)
 	// The field is in ASCII, so that it never makes a message need SMTPUTF8.
-	if to := message.EncodeDomain(tx.to[0].address); len(tx.to) == 1 && len(to) < 300 && !notASCII(to) {
+	if to := address.EncodeDomain(tx.to[0].address); len(tx.to) == 1 && len(to) < 300 && address.IsASCII(to) {
 		fmt.Fprintf(b, "\r\n\tfor <%s>", to)
 	}
 	if s.link.isSecure() {

@@ -6,6 +6,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -13,8 +14,8 @@ import (
 type accountSet map[mailstore.AccountID]cluster.GroupID
 
 // addReceiver adds the accounts that get the mail for an address, and reports whether there is one.
-func (set accountSet) addReceiver(r *lookup.Reader, address string) (bool, error) {
-	target, err := r.FindRecipient(address)
+func (set accountSet) addReceiver(r *lookup.Reader, addr string) (bool, error) {
+	target, err := r.FindRecipient(addr)
 	if found, isGroup := errors.AsType[*lookup.GroupError](err); isGroup {
 		members, err := r.ListMembers(found.Group)
 		for _, m := range members {
@@ -31,7 +32,7 @@ func (set accountSet) addReceiver(r *lookup.Reader, address string) (bool, error
 	set[target.Account] = target.Group
 
 	// Mail for postmaster and abuse goes on to another account while their own is closed.
-	local, domain, _ := lookup.SplitAddress(address)
+	local, domain, _ := address.Split(addr)
 	fallback, err := r.Fallback(local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return true, nil
@@ -60,7 +61,7 @@ func (s *search) findConcerned(ctx context.Context, r *lookup.Reader) (accountSe
 	}
 	if isLocal {
 		// The catch-all has the mail from before the address was added.
-		_, err := set.addReceiver(r, lookup.CatchAll+"@"+lookup.RecipientDomain(s.To))
+		_, err := set.addReceiver(r, lookup.CatchAll+"@"+address.FindDomain(s.To))
 		return set, err
 	}
 	if sender == nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -339,30 +340,29 @@ func foldAddress(s string) string {
 		return s
 	}
 	s = strings.Trim(s, "<>")
-	at := strings.LastIndexByte(s, '@')
-	local := strings.ReplaceAll(s[:max(at, 0)], `"`, "")
-	domain := s[at+1:]
-	if _, key, err := lookup.CleanAddress(local, domain); err == nil {
+	local, domain, _ := address.Cut(s)
+	local = strings.ReplaceAll(local, `"`, "")
+	if _, key, err := address.ParseParts(local, domain); err == nil {
 		return key
 	}
-	if clean, err := lookup.CleanDomain(domain); err == nil && local == "" {
+	if clean, err := address.CleanDomain(domain); err == nil && local == "" {
 		return clean
 	}
 	return strings.ToLower(s)
 }
 
 // matchesAddress compares an address with a pattern from foldAddress.
-func matchesAddress(pattern, address string) bool {
-	address = foldAddress(address)
-	if address == pattern {
+func matchesAddress(pattern, addr string) bool {
+	addr = foldAddress(addr)
+	if addr == pattern {
 		return true
 	}
-	local, domain, ok := lookup.SplitAddress(address)
+	local, domain, ok := address.Split(addr)
 	if !ok {
 		return false
 	}
 	isInDomain := domain == pattern || strings.HasSuffix(domain, "."+pattern)
-	return isInDomain || lookup.CutSubaddress(local)+"@"+domain == pattern
+	return isInDomain || address.CutSubaddress(local)+"@"+domain == pattern
 }
 
 var skipTexts = [mailstore.TraceSkips]string{

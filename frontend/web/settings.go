@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/web/userpage"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // service is one way for a client to connect.
@@ -77,8 +78,8 @@ func (s *Server) serveAutoconfig(w http.ResponseWriter, _ *http.Request) {
 
 // isAddress reports whether text looks like a mail address and can stand in XML.
 func isAddress(text string) bool {
-	local, domain, _ := strings.Cut(text, "@")
-	if local == "" || domain == "" || len(text) > 254 || !utf8.ValidString(text) {
+	_, _, ok := address.Split(text)
+	if !ok || len(text) > 254 || !utf8.ValidString(text) {
 		return false
 	}
 	return !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsGraphic(r) || unicode.IsSpace(r) })

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
@@ -108,7 +109,7 @@ func (w *Writer) RemoveDomain(ctx context.Context, name string) error {
 
 // hashDomain returns the clean form of a domain's name, and its hash in the directory.
 func (w *Writer) hashDomain(name string) (string, mailstore.Hash, error) {
-	clean, err := lookup.CleanDomain(name)
+	clean, err := address.CleanDomain(name)
 	if err != nil {
 		return "", mailstore.Hash{}, err
 	}
@@ -121,12 +122,8 @@ func (w *Writer) hashDomain(name string) (string, mailstore.Hash, error) {
 
 // checkAddress checks that an address is valid, in one of the cluster's domains, and not a group's.
 // It returns the form that users see, and the address's hash in the directory.
-func (w *Writer) checkAddress(ctx context.Context, address string) (shown string, h mailstore.Hash, err error) {
-	local, domain, ok := lookup.SplitAddress(address)
-	if !ok {
-		return "", h, fmt.Errorf("%w: not an address", mailstore.ErrNoAddress)
-	}
-	shown, key, err := lookup.CleanAddress(local, domain)
+func (w *Writer) checkAddress(ctx context.Context, addr string) (shown string, h mailstore.Hash, err error) {
+	shown, key, err := address.Parse(addr)
 	if err != nil {
 		return "", h, err
 	}
@@ -134,7 +131,7 @@ func (w *Writer) checkAddress(ctx context.Context, address string) (shown string
 	if err != nil {
 		return "", h, err
 	}
-	known, err := w.cfg.Lookup.HasDomain(ctx, domain)
+	known, err := w.cfg.Lookup.HasDomain(ctx, address.FindDomain(key))
 	if err != nil {
 		return "", h, err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -24,7 +25,7 @@ func (w *Writer) SetForward(ctx context.Context, address string, targets []strin
 
 // SetOwnForward is SetForward, but returns mailstore.ErrNoAddress unless the address belongs to
 // the given account. 0 stands for the operator, whose targets do not count towards the sending limits.
-func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
+func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr string, targets []string) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	if len(targets) > MaxForwards {
@@ -35,8 +36,8 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 	}
 	clean := make([]string, len(targets))
 	for i, target := range targets {
-		local, domain, _ := lookup.SplitAddress(target)
-		shown, _, err := lookup.CleanAddress(local, domain)
+		local, domain, _ := address.Split(target)
+		shown, _, err := address.ParseParts(local, domain)
 		if err != nil {
 			return err
 		}
@@ -51,7 +52,7 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 	}
 	slices.Sort(clean)
 	clean = slices.Compact(clean)
-	owner, err := w.changeAlias(ctx, id, address, func(alias *lookup.Alias) {
+	owner, err := w.changeAlias(ctx, id, addr, func(alias *lookup.Alias) {
 		alias.Forward = clean
 		alias.ByOperator = id == 0 && len(clean) > 0
 	})
@@ -80,9 +81,9 @@ func (w *Writer) SetSenders(ctx context.Context, address string, senders []mails
 
 // changeAlias changes the Alias of an address, which belongs to id unless that is 0, and returns its account.
 func (w *Writer) changeAlias(
-	ctx context.Context, id mailstore.AccountID, address string, change func(*lookup.Alias),
+	ctx context.Context, id mailstore.AccountID, addr string, change func(*lookup.Alias),
 ) (mailstore.AccountID, error) {
-	local, domain, _ := lookup.SplitAddress(address)
+	local, domain, _ := address.Split(addr)
 	t, err := w.cfg.Lookup.Route(ctx, local, domain)
 	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) && !errors.Is(err, lookup.ErrClosed) {
 		return 0, err

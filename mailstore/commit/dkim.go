@@ -4,13 +4,13 @@ import (
 	"context"
 	"encoding/json"
 
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // ChangeDomainKeys is ChangeRecord for the JSON of a domain's DKIM keys (see
 // lookup.Reader.DomainKeys). No bytes mean no keys.
 func (w *Writer) ChangeDomainKeys(ctx context.Context, domain string, change func(old []byte) ([]byte, error)) error {
-	clean, err := lookup.CleanDomain(domain)
+	clean, err := address.CleanDomain(domain)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // ChangeDomainSettings applies edit to the settings of a domain, as ChangeRecord does. The domain is a
-// result of lookup.CleanDomain. Settings that are stored before AddDomain hold from its first moment.
+// result of address.CleanDomain. Settings that are stored before AddDomain hold from its first moment.
 func (w *Writer) ChangeDomainSettings(ctx context.Context, domain string, edit func(*lookup.DomainSettings) error) error {
 	name, err := w.cfg.Lookup.NameDomainRecord(domain)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
@@ -187,7 +188,7 @@ func (w *Writer) buildEnqueuePart(
 func (out *Outgoing) splitRecipients() (entries [][]mailstore.Addressee, err error) {
 	groups := map[string][]mailstore.Addressee{}
 	for _, to := range out.To {
-		key := lookup.RecipientDomain(to.Address)
+		key := address.FindDomain(to.Address)
 		if key == "" {
 			return nil, fmt.Errorf("%w: a recipient has no valid domain", mailstore.ErrBadName)
 		}

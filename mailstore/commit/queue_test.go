@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -360,7 +361,7 @@ func TestReturnPath(t *testing.T) {
 	q := newQueueTest(t)
 	now := time.Now()
 	path, err := q.a.ReturnPath(t.Context(), q.a.Address(), now)
-	local, domain, _ := lookup.SplitAddress(path)
+	local, domain, _ := address.Split(path)
 	testkit.NoError(t, err)
 	if a, err := q.s.Lookup.Returned(t.Context(), strings.ToUpper(local), strings.ToUpper(domain), now.AddDate(0, 0, 13)); err != nil || a.ID() != q.a.ID() || len(local) > 64 {
 		t.Errorf("%s: %v", local, err)

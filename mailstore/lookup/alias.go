@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
@@ -21,7 +22,7 @@ const (
 	aliasPages  = 16
 )
 
-// Aliases describes an account's addresses, by the key of CleanAddress. An address with an
+// Aliases describes an account's addresses, by the key of address.Parse. An address with an
 // empty Alias is left out.
 type Aliases map[string]Alias
 
@@ -137,19 +138,19 @@ func (r *Reader) IsPrivate(address string) (bool, error) {
 }
 
 // FindPrivateAlias returns the key of the private alias that an address or subaddress names, or "".
-func (r *Reader) FindPrivateAlias(address string) (string, error) {
-	traits, found, err := r.readTraits(address)
+func (r *Reader) FindPrivateAlias(addr string) (string, error) {
+	traits, found, err := r.readTraits(addr)
 	if err != nil {
 		return "", err
 	}
-	local, domain, _ := SplitAddress(address)
+	local, domain, _ := address.Split(addr)
 	if user, _, tagged := strings.Cut(local, "+"); tagged && !found {
 		return r.FindPrivateAlias(user + "@" + domain)
 	}
 	if !traits.Private {
 		return "", nil
 	}
-	_, key, err := CleanAddress(local, domain)
+	_, key, err := address.ParseParts(local, domain)
 	return key, err
 }
 
@@ -184,10 +185,9 @@ func (r *Reader) FindGrantee(ctx context.Context, local, domain string) (mailsto
 	return t.Account, nil
 }
 
-// HashAddress returns the key of a whole address (see CleanAddress) and its hash.
-func (r *Reader) HashAddress(address string) (key string, h mailstore.Hash, err error) {
-	local, domain, _ := SplitAddress(address)
-	_, key, err = CleanAddress(local, domain)
+// HashAddress returns the key of a whole address (see address.Parse) and its hash.
+func (r *Reader) HashAddress(addr string) (key string, h mailstore.Hash, err error) {
+	_, key, err = address.Parse(addr)
 	if err != nil {
 		return "", mailstore.Hash{}, err
 	}
@@ -229,7 +229,7 @@ func (r *Reader) CountReservations(id mailstore.AccountID) (int, error) {
 // checkCatchable returns mailstore.ErrNoAddress if an address that has no route belongs to
 // some account or group, or is reserved for another account than the catch-all's owner.
 func (r *Reader) checkCatchable(owner mailstore.AccountID, local, domain string) error {
-	_, key, err := CleanAddress(local, domain)
+	_, key, err := address.ParseParts(local, domain)
 	if err != nil || local == CatchAll {
 		return nil // nobody else can have had it
 	}

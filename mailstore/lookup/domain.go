@@ -8,10 +8,9 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/net/publicsuffix"
-
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -33,11 +32,11 @@ const RecordPostmaster = "postmaster"
 // A catch-all gets no mail for an address that is switched off, closed, or reserved for another
 // account.
 func (r *Reader) Fallback(local, domain string) (Target, error) {
-	domain, err := CleanDomain(domain)
+	domain, err := address.CleanDomain(domain)
 	if err != nil {
 		return Target{}, err
 	}
-	user := CutSubaddress(strings.ToLower(local))
+	user := address.CutSubaddress(strings.ToLower(local))
 	if user == "abuse" {
 		t, err := r.resolveRoute("postmaster@" + domain)
 		if !errors.Is(err, mailstore.ErrNoAddress) || IsGroup(err) {
@@ -121,16 +120,7 @@ func (r *Reader) Postmaster() (Target, error) {
 	return Target{Account: i.ID, Group: i.Group, Status: i.Status, Step: i.Step, Address: i.Addresses[0]}, nil
 }
 
-// FindOrganization returns the registered domain that a result of CleanDomain belongs to,
-// by the public suffix list. A public suffix is its own organisation.
-func FindOrganization(domain string) string {
-	if org, err := publicsuffix.EffectiveTLDPlusOne(domain); err == nil {
-		return org
-	}
-	return domain
-}
-
-// HasOrganization reports whether a result of FindOrganization is that of a local domain,
+// HasOrganization reports whether a result of address.FindOrganization is that of a local domain,
 // as this node knows it.
 func (r *Reader) HasOrganization(org string) (bool, error) {
 	found, err := r.HasOperatorOrganization(org)
@@ -181,14 +171,14 @@ func (r *Reader) recallDomains() (names []string, organizations map[string]bool,
 	}
 	organizations = make(map[string]bool, len(d.names))
 	for _, name := range d.names {
-		organizations[FindOrganization(name)] = true
+		organizations[address.FindOrganization(name)] = true
 	}
 	d.organizations = organizations
 	return d.names, organizations, nil
 }
 
 // NameKeysRecord returns the name of the record with the DKIM keys of a domain, which is a result
-// of CleanDomain. Names of records are not secret, so it has only a keyed hash of the domain.
+// of address.CleanDomain. Names of records are not secret, so it has only a keyed hash of the domain.
 func (r *Reader) NameKeysRecord(domain string) (string, error) {
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {
@@ -198,7 +188,7 @@ func (r *Reader) NameKeysRecord(domain string) (string, error) {
 }
 
 // DomainKeys returns the JSON of a domain's DKIM keys as this node knows them, or nil. The domain
-// is a result of CleanDomain. frontend/mailauth/sign defines the JSON.
+// is a result of address.CleanDomain. frontend/mailauth/sign defines the JSON.
 func (r *Reader) DomainKeys(domain string) ([]byte, error) {
 	name, err := r.NameKeysRecord(domain)
 	if err != nil {

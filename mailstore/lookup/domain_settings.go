@@ -36,7 +36,7 @@ type DomainSettings struct {
 const domainRecordPrefix = "domain/"
 
 // NameDomainRecord returns the name of the record with the settings of a domain, which is a result of
-// CleanDomain. Names of records are not secret, so it has only a keyed hash of the domain.
+// address.CleanDomain. Names of records are not secret, so it has only a keyed hash of the domain.
 func (r *Reader) NameDomainRecord(domain string) (string, error) {
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {
@@ -46,7 +46,7 @@ func (r *Reader) NameDomainRecord(domain string) (string, error) {
 }
 
 // ReadDomainSettings returns the settings of a domain as this node knows them. The domain is a result of
-// CleanDomain. An unknown domain has the zero value.
+// address.CleanDomain. An unknown domain has the zero value.
 func (r *Reader) ReadDomainSettings(domain string) (DomainSettings, error) {
 	sum := sha256.Sum256([]byte(domain))
 	key := mailstore.Hash(sum[:])

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // MaxGroupMembers bounds the accounts of a group address.
@@ -18,7 +19,7 @@ const groupRecordPrefix = "group-address/"
 // GroupAddress is the record of an address whose mail several accounts get. It belongs to none of
 // them, so it is no login, and outlasts each.
 type GroupAddress struct {
-	Address string `json:"address,omitempty"` // the key of CleanAddress
+	Address string `json:"address,omitempty"` // the key of address.Parse
 	// Members is sorted, and may name erased accounts. It is empty after the group's removal.
 	Members []mailstore.AccountID `json:"members,omitempty"`
 	// MembersSend lets the members send as the address.
@@ -73,9 +74,8 @@ func (r *Reader) FindSimilarGroup(address string) (GroupAddress, error) {
 }
 
 // FindGroup is FindSimilarGroup without look-alikes. An invalid address has no group.
-func (r *Reader) FindGroup(address string) (GroupAddress, error) {
-	local, domain, _ := SplitAddress(address)
-	_, key, err := CleanAddress(local, domain)
+func (r *Reader) FindGroup(addr string) (GroupAddress, error) {
+	_, key, err := address.Parse(addr)
 	if err != nil {
 		return GroupAddress{}, ignoreNoAddress(err)
 	}
@@ -165,9 +165,9 @@ func (r *Reader) ListMembers(g GroupAddress) (members []Target, err error) {
 
 // findSendingMember returns an account if it may send as a group's address or subaddress, and otherwise
 // the zero Target.
-func (r *Reader) findSendingMember(id mailstore.AccountID, address string) (Target, error) {
-	local, domain, _ := SplitAddress(address)
-	g, err := r.FindGroup(CutSubaddress(local) + "@" + domain)
+func (r *Reader) findSendingMember(id mailstore.AccountID, addr string) (Target, error) {
+	local, domain, _ := address.Split(addr)
+	g, err := r.FindGroup(address.CutSubaddress(local) + "@" + domain)
 	if err != nil || !g.MembersSend || !slices.Contains(g.Members, id) {
 		return Target{}, err
 	}

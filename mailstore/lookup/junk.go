@@ -3,6 +3,7 @@ package lookup
 import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/state"
 )
 
@@ -72,11 +73,10 @@ func (r *Reader) ListModSeqs() (map[mailstore.AccountID]mailstore.ModSeq, error)
 
 // WroteTo reports whether the outbound queue or its history has mail from the account
 // to an address, in this node's state.
-func (a *Account) WroteTo(address string) (bool, error) {
-	local, _, _ := SplitAddress(address)
+func (a *Account) WroteTo(addr string) (bool, error) {
 	r := a.mail.Read()
 	defer a.reader.close(r)
-	return r.Known(a.id, a.keys.RecipientHash(local+"@"+RecipientDomain(address)))
+	return r.Known(a.id, a.keys.RecipientHash(address.WithCleanDomain(addr)))
 }
 
 // HasMessageID reports whether a message of the account has or refers to a Message-ID,

@@ -26,29 +26,21 @@ type AccountInfo struct {
 
 // AccountByAddress returns the account an address belongs to, whatever its status, as
 // this node knows it; call SyncDirectory first for a current answer.
-func (r *Reader) AccountByAddress(address string) (AccountInfo, error) {
-	local, domain, ok := SplitAddress(address)
-	if !ok {
-		return AccountInfo{}, mailstore.ErrNoAddress
-	}
-	_, key, err := CleanAddress(local, domain)
-	if err != nil {
-		return AccountInfo{}, err
-	}
-	h, err := r.AddressHash(key)
+func (r *Reader) AccountByAddress(addr string) (AccountInfo, error) {
+	_, h, err := r.HashAddress(addr)
 	if err != nil {
 		return AccountInfo{}, err
 	}
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	addr, ok, err := snap.AddressByHash(h)
+	owner, ok, err := snap.AddressByHash(h)
 	if err != nil {
 		return AccountInfo{}, err
 	}
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAddress
 	}
-	row, ok, err := snap.Account(addr.Account)
+	row, ok, err := snap.Account(owner.Account)
 	if err != nil {
 		return AccountInfo{}, err
 	}

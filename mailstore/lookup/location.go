@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // String returns the name of a location in commands and their output.
@@ -16,7 +17,7 @@ func (l Location) String() string {
 }
 
 // LocateDomain returns where the mail of any domain is delivered, as this node knows it. The domain is
-// a result of CleanDomain. One that the cluster lacks is Elsewhere.
+// a result of address.CleanDomain. One that the cluster lacks is Elsewhere.
 func (r *Reader) LocateDomain(domain string) (Location, error) {
 	isLocal, err := r.LocalDomain(domain)
 	if err != nil || !isLocal {
@@ -31,13 +32,13 @@ func (r *Reader) LocateDomain(domain string) (Location, error) {
 
 // IsDeliveredHere reports whether this cluster stores or refuses its own mail for an address, as this
 // node knows it. Otherwise that mail goes to another server. Every sender in the cluster asks here.
-func (r *Reader) IsDeliveredHere(address string) (bool, error) {
-	domain := RecipientDomain(address)
+func (r *Reader) IsDeliveredHere(addr string) (bool, error) {
+	domain := address.FindDomain(addr)
 	location, err := r.LocateDomain(domain)
 	if err != nil || location != Partly {
 		return location == Here, err
 	}
-	local, _, _ := SplitAddress(address)
+	local, _, _ := address.Split(addr)
 	return r.hasMovedHere(local, domain)
 }
 
@@ -49,8 +50,8 @@ func (r *Reader) hasMovedHere(local, domain string) (bool, error) {
 	if _, isReturnPath := parseReturnPath(strings.ToLower(local)); isReturnPath {
 		return true, nil
 	}
-	for _, name := range []string{local, CutSubaddress(local)} {
-		_, key, err := CleanAddress(name, domain)
+	for _, name := range []string{local, address.CutSubaddress(local)} {
+		_, key, err := address.ParseParts(name, domain)
 		if err != nil {
 			continue // the other server may allow such a name
 		}
@@ -62,7 +63,7 @@ func (r *Reader) hasMovedHere(local, domain string) (bool, error) {
 			return false, err
 		}
 	}
-	if user := CutSubaddress(strings.ToLower(local)); user != "postmaster" && user != "abuse" {
+	if user := address.CutSubaddress(strings.ToLower(local)); user != "postmaster" && user != "abuse" {
 		return false, nil
 	}
 	_, err := r.Fallback(local, domain)

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -117,15 +118,15 @@ func (r *Reader) LoginAt(ctx context.Context, user string, since Instant) (*Logi
 // full name do not reveal whether the account exists. An invalid name is mailstore.ErrNoAccount.
 // A name that several accounts have outside the provider's domain stands for none of them.
 func (r *Reader) LoginAddress(user string) (string, error) {
-	if local, domain, ok := SplitAddress(user); ok {
-		_, key, err := CleanAddress(local, domain)
+	if local, domain, ok := address.Split(user); ok {
+		_, key, err := address.ParseParts(local, domain)
 		if err != nil || local == CatchAll {
 			return "", mailstore.ErrNoAccount
 		}
 		return key, nil
 	}
 	provider := r.readProviderDomain()
-	_, key, err := CleanAddress(user, cmp.Or(provider, "invalid"))
+	_, key, err := address.ParseParts(user, cmp.Or(provider, "invalid"))
 	if err != nil || user == CatchAll {
 		return "", mailstore.ErrNoAccount
 	}
@@ -139,7 +140,7 @@ func (r *Reader) LoginAddress(user string) (string, error) {
 	}
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
-	local, _, _ := SplitAddress(key)
+	local, _, _ := address.Split(key)
 	full, err := r.completeAddress(snap, local, provider)
 	if err != nil {
 		return "", err

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -49,9 +50,9 @@ func FoldName(local string) string {
 
 // HashSkeleton returns the keyed hash that an address shares with its look-alikes in the same
 // domain. An invalid address is mailstore.ErrNoAddress.
-func (r *Reader) HashSkeleton(address string) (mailstore.Hash, error) {
-	local, domain, _ := SplitAddress(address)
-	domain, err := CleanDomain(domain)
+func (r *Reader) HashSkeleton(addr string) (mailstore.Hash, error) {
+	local, domain, _ := address.Split(addr)
+	domain, err := address.CleanDomain(domain)
 	if err != nil {
 		return mailstore.Hash{}, err
 	}

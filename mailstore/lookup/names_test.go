@@ -93,42 +93,6 @@ func TestCheckKeyword(t *testing.T) {
 	}
 }
 
-func TestCleanAddress(t *testing.T) {
-	for _, tc := range []struct{ local, domain, shown, key string }{ // shown "": refused
-		{"Anna", "Example.SE", "Anna@example.se", "anna@example.se"},
-		{"anna+tag", "example.se.", "anna+tag@example.se", "anna+tag@example.se"},
-		{"ÅSA", "räksmörgås.se", "ÅSA@xn--rksmrgs-5wao1o.se", "åsa@xn--rksmrgs-5wao1o.se"},
-		{"A\u030asa", "XN--rksmrgs-5wao1o.se", "Åsa@xn--rksmrgs-5wao1o.se", "åsa@xn--rksmrgs-5wao1o.se"},
-		{"o'neil", "a_b.example", "o'neil@a_b.example", "o'neil@a_b.example"},
-		{"", "example.se", "", ""}, {"a", "", "", ""}, {"a", "exa mple.se", "", ""}, {"a", "[127.0.0.1]", "", ""},
-		{"a b", "example.se", "", ""}, {"a\n", "example.se", "", ""}, {"a\xff", "example.se", "", ""},
-		{"a", "example..se", "", ""}, {"a", ".se", "", ""}, {"a", strings.Repeat("x", 64) + ".se", "", ""},
-		{strings.Repeat("a", 65), "example.se", "", ""}, {"a", strings.Repeat("abc.", 64) + "se", "", ""},
-	} {
-		shown, key, err := CleanAddress(tc.local, tc.domain)
-		if tc.shown == "" {
-			if !errors.Is(err, mailstore.ErrNoAddress) {
-				t.Errorf("%q@%q: %q, %v", tc.local, tc.domain, shown, err)
-			}
-			continue
-		}
-		if err != nil || shown != tc.shown || key != tc.key {
-			t.Errorf("%q@%q: %q, %q, %v", tc.local, tc.domain, shown, key, err)
-		}
-	}
-}
-
-func TestSplitAddress(t *testing.T) {
-	for in, want := range map[string][2]string{
-		"a@b": {"a", "b"}, "a@b@c": {"a@b", "c"}, "@b": {}, "a@": {}, "": {}, "ab": {},
-	} {
-		local, domain, ok := SplitAddress(in)
-		if ok != (want[0] != "") || local != want[0] || domain != want[1] {
-			t.Errorf("%q: %q, %q, %v", in, local, domain, ok)
-		}
-	}
-}
-
 func FuzzCleanName(f *testing.F) {
 	for _, s := range []string{"INBOX", "inbox/x", "a/b", "å", "\u0041\u030a", "/", "", "\xff", "%*"} {
 		f.Add(s)

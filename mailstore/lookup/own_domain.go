@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Proof is what DNS said last about the owner of a customer's domain. The values are frozen.
@@ -56,7 +57,7 @@ type DomainClaim struct {
 const ProofPrefix = "altmail-verification="
 
 // DeriveDomainProof returns the TXT record by which an account proves a domain, which is a result of
-// CleanDomain. It reveals nothing about the account, and is the same after a restore. It is frozen.
+// address.CleanDomain. It reveals nothing about the account, and is the same after a restore. It is frozen.
 func (r *Reader) DeriveDomainProof(id mailstore.AccountID, domain string) (string, error) {
 	// No domain has a space, so this is never the hash of one.
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, fmt.Appendf(nil, "proof %d %s", uint64(id), domain))
@@ -74,7 +75,7 @@ func (r *Reader) FindDomainOwner(domain string) (mailstore.AccountID, error) {
 
 // IsDomainDisputed is Proof.IsDisputed for any name, as this node knows it.
 func (r *Reader) IsDomainDisputed(name string) (bool, error) {
-	domain, err := CleanDomain(name)
+	domain, err := address.CleanDomain(name)
 	if err != nil {
 		return false, nil // nobody has it
 	}

@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -31,7 +32,7 @@ type Entry struct {
 }
 
 // Domain returns the domain that all recipients share.
-func (e *Entry) Domain() string { return RecipientDomain(e.To[0].Address) }
+func (e *Entry) Domain() string { return address.FindDomain(e.To[0].Address) }
 
 // BodyID identifies the entry's message. All entries of one message have the same.
 func (e *Entry) BodyID() mailstore.BodyID { return e.body.ID }
@@ -39,17 +40,6 @@ func (e *Entry) BodyID() mailstore.BodyID { return e.body.ID }
 // IsOnlyCopy reports whether the entry has an incoming message of which the account got no copy. It
 // got one if a limit held the entry from the start.
 func (e *Entry) IsOnlyCopy() bool { return e.Sole && e.Limit == 0 }
-
-// RecipientDomain returns the domain of an address in the form of CleanDomain, or ""
-// if it has no valid one.
-func RecipientDomain(address string) string {
-	_, domain, _ := SplitAddress(address)
-	clean, err := CleanDomain(domain)
-	if err != nil {
-		return ""
-	}
-	return clean
-}
 
 // Open returns a reader of the bytes to send. Its errors are those of
 // Account.OpenBody.
@@ -181,7 +171,7 @@ func (r *Reader) FindQueuedWithoutKeys(ctx context.Context, g cluster.GroupID) (
 type QueueFilter struct {
 	ID      string // a queue id or an entry id, as EntryID prints them
 	Account mailstore.AccountID
-	Domain  string    // in the form of CleanDomain
+	Domain  string    // in the form of address.CleanDomain
 	Before  time.Time // submitted before this time
 	Hold    mailstore.Hold
 	History bool              // finished entries too

@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster/host/ram"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -434,7 +435,7 @@ func (r *Reader) timeZone(minutes int32) *time.Location {
 // HasDomain reports whether the cluster accepts mail for a domain. It returns false
 // only after catching up.
 func (r *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
-	clean, err := CleanDomain(domain)
+	clean, err := address.CleanDomain(domain)
 	if err != nil {
 		return false, nil
 	}
@@ -451,7 +452,7 @@ func (r *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
 	return r.hasDomain(clean)
 }
 
-// LocalDomain reports whether a domain, in the form of CleanDomain, is served here.
+// LocalDomain reports whether a domain, in the form of address.CleanDomain, is served here.
 // Unlike HasDomain it asks no other node, so it may miss a domain added a moment ago.
 func (r *Reader) LocalDomain(clean string) (bool, error) {
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))

@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Route finds the account that an address belongs to. A match may be Config.MaxAge old, so an
@@ -17,7 +18,7 @@ import (
 // error is cluster.ErrUnavailable. With ErrSwitchedOff and ErrClosed it also returns the Target.
 // For a group address it returns a GroupError.
 func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
-	_, key, err := CleanAddress(local, domain)
+	_, key, err := address.ParseParts(local, domain)
 	if err != nil {
 		return Target{}, err
 	}
@@ -37,8 +38,8 @@ func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error
 
 // FindForwards returns the account that gets an address's mail, and the outside addresses that it
 // forwards that mail to. It trusts this node's state, so it also answers without a majority.
-func (r *Reader) FindForwards(ctx context.Context, address string) (Target, []string, error) {
-	local, domain, _ := strings.Cut(address, "@")
+func (r *Reader) FindForwards(ctx context.Context, addr string) (Target, []string, error) {
+	local, domain, _ := address.Split(addr)
 	t, err := r.ResolveWithFallbacks(local, domain)
 	if err != nil {
 		return Target{}, nil, err
@@ -56,7 +57,7 @@ func (r *Reader) FindForwards(ctx context.Context, address string) (Target, []st
 func (r *Reader) ResolveWithFallbacks(local, domain string) (Target, error) {
 	untagged, _, _ := strings.Cut(local, "+")
 	for _, name := range []string{local, untagged} {
-		_, key, err := CleanAddress(name, domain)
+		_, key, err := address.ParseParts(name, domain)
 		if err != nil {
 			return Target{}, err
 		}
@@ -135,7 +136,7 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 var errOpening = fmt.Errorf("%w: the account is being made", cluster.ErrUnavailable)
 
 // AddressHash returns the hash by which the directory matches the key of an
-// address, as CleanAddress gives it.
+// address, as address.Parse gives it.
 func (r *Reader) AddressHash(key string) (mailstore.Hash, error) {
 	return r.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // MaySendAs reports whether an account may send as an address, whose local part is unquoted. It
@@ -29,12 +30,12 @@ var plainLocal = regexp.MustCompile(`^\w[\w'&#=+-]*(?:\.[\w'&#=+-]+)*$`)
 // findCatchAll returns the account's catch-all if it may send as an address that nobody owns,
 // or the zero Target. The addresses in which the cluster itself speaks are excepted, and so is a domain
 // that has users at another server.
-func (r *Reader) findCatchAll(id mailstore.AccountID, address string) (Target, error) {
-	local, domain, _ := SplitAddress(address)
-	if len(local) > maxLocal || !plainLocal.MatchString(local) {
+func (r *Reader) findCatchAll(id mailstore.AccountID, addr string) (Target, error) {
+	local, domain, _ := address.Split(addr)
+	if len(local) > address.MaxLocal || !plainLocal.MatchString(local) {
 		return Target{}, nil
 	}
-	user := CutSubaddress(strings.ToLower(local))
+	user := address.CutSubaddress(strings.ToLower(local))
 	if user == "mailer-daemon" || strings.HasPrefix(user, "fwd=") {
 		return Target{}, nil
 	}
@@ -45,7 +46,7 @@ func (r *Reader) findCatchAll(id mailstore.AccountID, address string) (Target, e
 	if t.Account != id || !strings.HasPrefix(t.Address, CatchAll+"@") {
 		return Target{}, nil
 	}
-	isMoving, err := r.IsMoving(RecipientDomain(t.Address))
+	isMoving, err := r.IsMoving(address.FindDomain(t.Address))
 	if err != nil || isMoving {
 		return Target{}, err
 	}
@@ -69,19 +70,19 @@ func ignoreNoAddress(err error) error {
 }
 
 // checkSender is MaySendAs. Group addresses and those that a catch-all receives count only with caught.
-func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, address string, caught bool) (bool, error) {
-	t, err := r.findOwner(ctx, id, address)
+func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, addr string, caught bool) (bool, error) {
+	t, err := r.findOwner(ctx, id, addr)
 	if err != nil {
 		return false, err
 	}
 	if t.Account == 0 && caught {
-		t, err = r.findSendingMember(id, address)
+		t, err = r.findSendingMember(id, addr)
 		if err != nil {
 			return false, err
 		}
 	}
 	if t.Account == 0 && caught {
-		t, err = r.findCatchAll(id, address)
+		t, err = r.findCatchAll(id, addr)
 		if err != nil {
 			return false, err
 		}
@@ -89,7 +90,7 @@ func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, addres
 	if t.Account == 0 {
 		return false, nil
 	}
-	proved, err := r.isProved(ctx, RecipientDomain(t.Address))
+	proved, err := r.isProved(ctx, address.FindDomain(t.Address))
 	if err != nil || !proved {
 		return false, err
 	}
@@ -154,8 +155,8 @@ func (r *Reader) Owns(ctx context.Context, id mailstore.AccountID, address strin
 
 // findOwner returns the owner of an address or subaddress (RFC 5233), or the zero Target.
 // It catches up unless the owner is the expected account.
-func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, address string) (Target, error) {
-	local, domain, _ := SplitAddress(address)
+func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, addr string) (Target, error) {
+	local, domain, _ := address.Split(addr)
 	find := func() (Target, error) {
 		t, err := r.Route(ctx, local, domain)
 		user, _, tagged := strings.Cut(local, "+")

@@ -8,7 +8,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -58,7 +58,7 @@ func TestReturnPathCatchesUp(t *testing.T) {
 		dir.OnRead(nil)
 		return add()
 	})
-	local, domain, _ := lookup.SplitAddress(path)
+	local, domain, _ := address.Split(path)
 	if _, err := s.Lookup.Returned(ctx, local, domain, now); err != nil {
 		t.Error(err)
 	}
@@ -81,10 +81,10 @@ func TestReturnPathDomains(t *testing.T) {
 	locals := map[string]string{}
 	for _, domain := range domains {
 		path, err := a.ReturnPath(ctx, "anna@"+domain, now)
-		if err != nil || lookup.RecipientDomain(path) != domain {
+		if err != nil || address.FindDomain(path) != domain {
 			t.Fatal(path, err)
 		}
-		locals[domain], _, _ = lookup.SplitAddress(path)
+		locals[domain], _, _ = address.Split(path)
 	}
 	for _, domain := range append(domains, "other.example") {
 		want(locals["b.example"], domain, domain == "b.example")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Sending describes how an account sends mail to the outside.
@@ -64,9 +65,8 @@ func (a *Account) StoppedTargets(targets []string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	isForwarding := func(address string) bool {
-		local, _, _ := SplitAddress(address)
-		h := a.keys.RecipientHash(local + "@" + RecipientDomain(address))
+	isForwarding := func(addr string) bool {
+		h := a.keys.RecipientHash(address.WithCleanDomain(addr))
 		return !row.ForwardingOff(&h)
 	}
 	return slices.DeleteFunc(slices.Clone(targets), isForwarding), nil
@@ -134,13 +134,13 @@ const returnDays = 14
 //
 // NONCE is a keyed hash of the address and the day, and ACCOUNT is masked with a keyed hash of
 // MAC. So the paths of two addresses do not show that they belong to one account (H30).
-func (a *Account) ReturnPath(ctx context.Context, address string, now time.Time) (string, error) {
-	sender, err := a.ChooseSender(ctx, address)
+func (a *Account) ReturnPath(ctx context.Context, addr string, now time.Time) (string, error) {
+	sender, err := a.ChooseSender(ctx, addr)
 	if err != nil {
 		return "", err
 	}
-	domain := RecipientDomain(sender)
-	nonce := a.keys.ForwardMark(fmt.Sprintf("nonce %x %s", day(now), strings.ToLower(address)))
+	domain := address.FindDomain(sender)
+	nonce := a.keys.ForwardMark(fmt.Sprintf("nonce %x %s", day(now), strings.ToLower(addr)))
 	local, err := a.formatReturnPath(fmt.Sprintf("%x.%x", day(now), nonce[:5]), domain)
 	if err != nil {
 		return "", err
@@ -201,7 +201,7 @@ func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Ti
 	if !ok || path.day+returnDays < day(now) {
 		return nil, mailstore.ErrNoAddress
 	}
-	domain, err := CleanDomain(domain)
+	domain, err := address.CleanDomain(domain)
 	if err != nil {
 		return nil, mailstore.ErrNoAddress
 	}
@@ -230,7 +230,7 @@ func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Ti
 	if err != nil {
 		return nil, err
 	}
-	isInDomain := func(address string) bool { return RecipientDomain(address) == domain }
+	isInDomain := func(addr string) bool { return address.FindDomain(addr) == domain }
 	if !slices.ContainsFunc(info.Addresses, isInDomain) {
 		return nil, mailstore.ErrNoAddress
 	}

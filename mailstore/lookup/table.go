@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -246,8 +247,8 @@ func (t *accountTable) countProfile(p *packedProfile, sign int) {
 	if class.ImportedHash && class.Status == Active {
 		t.importedHashes += sign
 	}
-	for _, address := range splitAddresses(p.addresses) {
-		_, domain, _ := SplitAddress(address)
+	for _, addr := range splitAddresses(p.addresses) {
+		_, domain, _ := address.Split(addr)
 		// Without a copy, the key would keep the addresses of an erased account in memory.
 		addCount(t.addressesByDomain, strings.Clone(domain), sign)
 	}

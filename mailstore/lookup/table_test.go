@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -59,8 +60,8 @@ func compareTable(t *testing.T, r *lookup.Reader, s *storetest.Stack) {
 		statetest.Equal(t, "terms", got, want)
 		plans[want.Plan]++
 		customers[want.Customer] = append(customers[want.Customer], info.ID)
-		for _, address := range info.Addresses {
-			domains[lookup.RecipientDomain(address)]++
+		for _, addr := range info.Addresses {
+			domains[address.FindDomain(addr)]++
 		}
 	}
 	customers[""] = nil

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"math"
-	"strings"
 	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
 )
@@ -228,10 +228,10 @@ func findEntryOrFinished(snap *state.Reader, id mailstore.EntryID) (state.EntryR
 // FindRecipient returns the account that gets the mail for an address, as this node knows it:
 // also for a subaddress, a catch-all or an alias that is off. It asks no other node. If there is
 // none, the error is mailstore.ErrNoAddress, which may be a GroupError.
-func (r *Reader) FindRecipient(address string) (Target, error) {
-	local, domain, _ := SplitAddress(address)
-	for _, name := range []string{local, CutSubaddress(local)} {
-		_, key, err := CleanAddress(name, domain)
+func (r *Reader) FindRecipient(addr string) (Target, error) {
+	local, domain, _ := address.Split(addr)
+	for _, name := range []string{local, address.CutSubaddress(local)} {
+		_, key, err := address.ParseParts(name, domain)
 		if err != nil {
 			continue
 		}
@@ -247,10 +247,4 @@ func (r *Reader) FindRecipient(address string) (Target, error) {
 		}
 	}
 	return r.Fallback(local, domain)
-}
-
-// CutSubaddress returns a local part without what follows its first "+" (RFC 5233).
-func CutSubaddress(local string) string {
-	user, _, _ := strings.Cut(local, "+")
-	return user
 }

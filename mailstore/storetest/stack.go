@@ -9,7 +9,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -21,6 +20,7 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/command"
@@ -388,9 +388,9 @@ func (s *Stack) Advance(d time.Duration) {
 }
 
 // AddAccount makes an account, and its domain if need be.
-func (s *Stack) AddAccount(address, password string) mailstore.AccountID {
+func (s *Stack) AddAccount(addr, password string) mailstore.AccountID {
 	s.t.Helper()
-	_, domain, _ := strings.Cut(address, "@")
+	_, domain, _ := address.Split(addr)
 	s.mu.Lock()
 	known := s.domains[domain]
 	s.domains[domain] = true
@@ -399,7 +399,7 @@ func (s *Stack) AddAccount(address, password string) mailstore.AccountID {
 		testkit.NoError(s.t, s.Commit.AddDomain(context.Background(), domain))
 	}
 	id, err := s.Commit.AddAccount(context.Background(), commit.AddAccount{
-		Address:  address,
+		Address:  addr,
 		Verifier: s.Verifier(password),
 	})
 	testkit.NoError(s.t, err)

@@ -110,6 +110,20 @@ var rules = []rule{
 		tests: true,
 	},
 	{
+		name:  "package address imports no storage",
+		from:  []string{"mailstore/address"},
+		never: []string{"./..."},
+		but:   []string{"./mailstore"},
+		why:   "every layer must be able to apply the same rules to an address",
+	},
+	{
+		name:  "mail authentication and DNS records do not import the read API",
+		from:  []string{"frontend/mailauth/...", "frontend/domain/zone"},
+		never: []string{"./mailstore/..."},
+		but:   []string{"./mailstore", "./mailstore/address"},
+		why:   "they work on names and messages, and a change of the store must not rebuild them",
+	},
+	{
 		name:  "stores do not import the write and read APIs",
 		from:  []string{"mailstore/command/...", "mailstore/rowseal/...", "mailstore/state/...", "mailstore/body/...", "mailstore/search/..."},
 		never: []string{"./mailstore/commit/...", "./mailstore/lookup/...", "./mailstore/change/...", "./mailstore/members/..."},

@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -211,7 +212,7 @@ func (n *Node) isRestricted(ctx context.Context, c contact, size int) (bool, err
 	if err != nil {
 		return false, err
 	}
-	local, domain, _ := strings.Cut(c.address, "@")
+	local, domain, _ := address.Split(c.address)
 	// The queue adds a few header fields.
 	_, err = smtp.NewDirectory(n.lookup, n.cfg.Host(), smtp.DirectoryHooks{}).Route(ctx, local, domain, int64(size)+4096)
 	if errors.Is(err, cluster.ErrUnavailable) {
@@ -237,7 +238,7 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 		return err
 	}
 
-	raw, err := n.signAlert(lookup.RecipientDomain(from), c.address, mail)
+	raw, err := n.signAlert(address.FindDomain(from), c.address, mail)
 	if err != nil {
 		return err
 	}
@@ -310,7 +311,7 @@ func (n *Node) sendAlertTo(ctx context.Context, to string, mail *alert.Mail) err
 		return err
 	}
 	client := n.sender.client.Load()
-	destination, failure := client.Resolve(ctx, lookup.RecipientDomain(to))
+	destination, failure := client.Resolve(ctx, address.FindDomain(to))
 	if failure != nil {
 		return fmt.Errorf("direct delivery failed: %s %s", failure.Code, failure.Reply)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"os/signal"
-	"strings"
 	"syscall"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // currentConfig returns the configuration in effect. The caller must not modify it.
@@ -82,9 +82,9 @@ func (n *Node) describeProvider() domain.Provider {
 func (n *Node) describeBrand() brand.Provider { return n.provision.Settings.DescribeBrand() }
 
 // isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
-func (n *Node) isUnknown(ctx context.Context, address string) bool {
-	local, domain, _ := strings.Cut(address, "@")
-	ours, err := n.lookup.IsDeliveredHere(address)
+func (n *Node) isUnknown(ctx context.Context, addr string) bool {
+	local, domain, _ := address.Split(addr)
+	ours, err := n.lookup.IsDeliveredHere(addr)
 	if err != nil {
 		return meansUnknown(err)
 	}

@@ -17,7 +17,7 @@ import (
 	"altmail.se/altmail/frontend/queue/report/tlsrpt"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // flushTime is how long a stopping node tries to store its counts for reports.
@@ -65,7 +65,7 @@ func (n *Node) sendReport(ctx context.Context, op cluster.OpID, from, to string,
 	if err != nil {
 		return err
 	}
-	domain := lookup.RecipientDomain(from)
+	domain := address.FindDomain(from)
 	fields, err := n.sender.keys.Sign(domain, raw)
 	if err != nil {
 		return err

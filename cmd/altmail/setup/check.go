@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/smtp/junk"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -178,7 +179,7 @@ func (c *checker) checkBlocklists(ctx context.Context, a netip.Addr) (found []fi
 func (c *checker) checkPort25(ctx context.Context) []finding {
 	o := c.cfg.Outbound
 	contact := c.cfg.Provider.Contact
-	_, domain, _ := strings.Cut(strings.ToLower(contact), "@")
+	domain := address.FindDomain(contact)
 	switch {
 	case o.Smarthost != "":
 		return []finding{newPass("outgoing mail takes the smarthost %s", o.Smarthost)}

@@ -19,7 +19,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -32,7 +32,7 @@ const (
 
 // cleanName returns a DNS name in ASCII form.
 func cleanName(name, example string) (string, error) {
-	clean, err := lookup.CleanDomain(name)
+	clean, err := address.CleanDomain(name)
 	suffix, icann := publicsuffix.PublicSuffix(clean)
 	isPublicSuffix := icann && suffix == clean
 	if err != nil || !config.IsDNSName(clean) || isPublicSuffix {
@@ -57,11 +57,11 @@ func (s *Setup) cleanHostname(name string) (string, error) {
 	return clean, nil
 }
 
-func cleanContact(address string) (string, error) {
-	local, domain, _ := strings.Cut(address, "@")
-	domain, err := lookup.CleanDomain(domain)
+func cleanContact(addr string) (string, error) {
+	local, domain, _ := strings.Cut(addr, "@")
+	domain, err := address.CleanDomain(domain)
 	if err != nil || !config.IsAddress(local+"@"+domain) {
-		return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", address)
+		return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", addr)
 	}
 	return local + "@" + domain, nil
 }

@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -310,7 +311,7 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 		return nil, err
 	}
 	if name != "" {
-		name, err = lookup.CleanDomain(name)
+		name, err = address.CleanDomain(name)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %v", mailstore.ErrBadName, err)
 		}

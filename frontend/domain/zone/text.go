@@ -9,7 +9,7 @@ import (
 
 	wire "github.com/miekg/dns"
 
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // selectTexts returns the TXT records that are meant to have a version, such as "v=spf1".
@@ -86,7 +86,7 @@ func (v *view) selectCandidates(name, version string, all []wire.RR) []wire.RR {
 // inheritsDMARC reports whether the domain is a subdomain whose organisation has a DMARC policy
 // (RFC 7489 section 6.6.3).
 func (v *view) inheritsDMARC() bool {
-	organization := lookup.FindOrganization(v.zone.Domain)
+	organization := address.FindOrganization(v.zone.Domain)
 	if organization == v.zone.Domain {
 		return false
 	}

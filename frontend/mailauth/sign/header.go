@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // foldAt is the preferred length of a header line (RFC 2047 section 2).
@@ -92,7 +93,7 @@ func encodeField(name, value []byte, text headerText) []byte {
 		v = encodeDomains(v, text)
 		if equalsASCII(name, "list-id") { // RFC 2919: a name without "@"
 			v = listID.ReplaceAllFunc(v, func(id []byte) []byte {
-				return []byte(message.EncodeDomain(string(id[:len(id)-1])) + ">")
+				return []byte(address.EncodeDomain(string(id[:len(id)-1])) + ">")
 			})
 		}
 	case identifiers, opaque:
@@ -140,7 +141,7 @@ func encodeDomains(v []byte, text headerText) (out []byte) {
 		out = append(out, t...)
 		if t[0] == '@' || bytes.HasSuffix(out, []byte("://")) {
 			domain := leadingDomain.Find(v)
-			out = append(out, message.EncodeDomain(string(domain))...)
+			out = append(out, address.EncodeDomain(string(domain))...)
 			v = v[len(domain):]
 		}
 	}

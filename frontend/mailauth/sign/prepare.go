@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // maxLine is the longest line, without its CRLF (RFC 5322 section 2.1.1).
@@ -38,7 +38,7 @@ type Options struct {
 
 // Facts are the properties of a message that its transport depends on.
 type Facts struct {
-	// Domain is the domain of the first From address, as lookup.CleanDomain returns it,
+	// Domain is the domain of the first From address, as address.CleanDomain returns it,
 	// or "" if there is none.
 	Domain      string
 	UTF8        bool // the header needs SMTPUTF8 (RFC 6532)
@@ -71,7 +71,7 @@ func firstDomain(value []byte) string {
 		if a.Host == nil {
 			continue // start or end of a group
 		}
-		if domain, err := lookup.CleanDomain(string(a.Host)); err == nil {
+		if domain, err := address.CleanDomain(string(a.Host)); err == nil {
 			return domain
 		}
 		break

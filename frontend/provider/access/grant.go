@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -142,7 +143,7 @@ func (s *Service) listAddressGrants(a *lookup.Account) (grants []commit.Grant, e
 
 // ShareMailbox sets the rights of another account on a mailbox of the user. Errors are those of
 // commit.Writer.SetACL, and mailstore.ErrNoAddress.
-func (s *Service) ShareMailbox(ctx context.Context, u *User, mailbox, address string, rights mailstore.Rights) error {
+func (s *Service) ShareMailbox(ctx context.Context, u *User, mailbox, addr string, rights mailstore.Rights) error {
 	box, err := u.Account.Mailbox(mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return mailstore.NewError(err, "you have no folder of that name")
@@ -150,7 +151,7 @@ func (s *Service) ShareMailbox(ctx context.Context, u *User, mailbox, address st
 	if err != nil {
 		return err
 	}
-	local, domain, _ := lookup.SplitAddress(address)
+	local, domain, _ := address.Split(addr)
 	grantee, err := s.Lookup.FindGrantee(ctx, local, domain)
 	if err != nil {
 		return explainUnknownUser(err)

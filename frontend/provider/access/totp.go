@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -126,8 +127,8 @@ func (s *Service) ProposeTOTP(u *User, secret string) (*otp.Key, error) {
 		raw = make([]byte, secretSize)
 		rand.Read(raw) // It never fails.
 	}
-	address := u.Login.Address
-	name := s.Settings.DescribeBrand().ChooseName(cmp.Or(address[strings.LastIndex(address, "@")+1:], brand.DefaultName))
+	addr := u.Login.Address
+	name := s.Settings.DescribeBrand().ChooseName(cmp.Or(address.FindDomain(addr), brand.DefaultName))
 	// The issuer is only a label in the app. In the path, it ends at the first colon.
 	name = strings.ReplaceAll(name, ":", " ")
 	// The URL is built here, because totp.Generate of otp v1.5.0 does not escape & and + in the issuer.
@@ -141,7 +142,7 @@ func (s *Service) ProposeTOTP(u *User, secret string) (*otp.Key, error) {
 	link := url.URL{
 		Scheme:   "otpauth",
 		Host:     "totp",
-		Path:     "/" + name + ":" + address,
+		Path:     "/" + name + ":" + addr,
 		RawQuery: strings.ReplaceAll(query.Encode(), "+", "%20"), // Apps would show the plus signs.
 	}
 	return otp.NewKeyFromURL(link.String())

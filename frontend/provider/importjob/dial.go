@@ -12,7 +12,7 @@ import (
 
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -35,7 +35,7 @@ func parseServer(server string) (host, port string, err error) {
 	if addr, err := netip.ParseAddr(host); err == nil && addr.Zone() == "" {
 		return addr.String(), port, nil
 	}
-	host, err = lookup.CleanDomain(host)
+	host, err = address.CleanDomain(host)
 	if err != nil || !strings.Contains(host, ".") {
 		return "", "", mailstore.NewError(mailstore.ErrBadName, "give the name of the old server, such as imap.example.com")
 	}

@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -112,7 +113,7 @@ func (s Service) checkName(name string) error {
 		return err
 	}
 	for _, host := range append(hosts, s.Settings.ReadPolicy().AliasDomains...) {
-		organization := lookup.FindOrganization(host)
+		organization := address.FindOrganization(host)
 		isRelated := strings.HasSuffix(name, "."+organization) || strings.HasSuffix(host, "."+name)
 		isTaken = isTaken || isRelated || foldDomain(organization) == foldDomain(registered)
 	}

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -476,14 +477,14 @@ func TestGoldenRecords(t *testing.T) {
 
 func TestShortLoginMeansTheProviderFirst(t *testing.T) {
 	s := newShop(t)
-	addAccount := func(address string) mailstore.AccountID {
+	addAccount := func(addr string) mailstore.AccountID {
 		t.Helper()
-		name := lookup.RecipientDomain(address)
+		name := address.FindDomain(addr)
 		s.Is(s.Commit.AddDomain(s.Context(), name), nil)
 		portal := provision.ForToken(s.Context(), []string{name})
-		_, _, err := s.Accounts.AddAccount(portal, provision.NewAccount{Address: address, Invite: true})
+		_, _, err := s.Accounts.AddAccount(portal, provision.NewAccount{Address: addr, Invite: true})
 		s.Is(err, nil)
-		info, err := s.Lookup.AccountByAddress(address)
+		info, err := s.Lookup.AccountByAddress(addr)
 		s.Is(err, nil)
 		return info.ID
 	}

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/provider/provision/spelling"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -33,8 +34,8 @@ type Addresses struct {
 
 // AddAddress gives an account a further address: an alias, or the catch-all *@DOMAIN. See
 // NewAccount for operator. The operator's call also approves an address that the account has already.
-func (s *Addresses) AddAddress(ctx context.Context, account, address string, operator bool) (notes []string, err error) {
-	if err := checkAddress(address); err != nil {
+func (s *Addresses) AddAddress(ctx context.Context, account, addr string, operator bool) (notes []string, err error) {
+	if err := checkAddress(addr); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -43,18 +44,18 @@ func (s *Addresses) AddAddress(ctx context.Context, account, address string, ope
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkDomain(ctx, address, operator); err != nil {
+	if err := s.checkDomain(ctx, addr, operator); err != nil {
 		return nil, err
 	}
-	owner, err := s.Lookup.FindDomainOwner(lookup.RecipientDomain(address))
+	owner, err := s.Lookup.FindDomainOwner(address.FindDomain(addr))
 	if err != nil {
 		return nil, err
 	}
-	if owner == i.ID && operator && !isOwn(i, address) {
-		return nil, s.AddDomainAddress(ctx, i.ID, address)
+	if owner == i.ID && operator && !isOwn(i, addr) {
+		return nil, s.AddDomainAddress(ctx, i.ID, addr)
 	}
-	if !isOwn(i, address) {
-		notes, err = s.checkRequest(ctx, addressRequest{by: chooseRequester(operator), address: address, account: i})
+	if !isOwn(i, addr) {
+		notes, err = s.checkRequest(ctx, addressRequest{by: chooseRequester(operator), address: addr, account: i})
 		if err != nil {
 			return nil, err
 		}
@@ -63,15 +64,15 @@ func (s *Addresses) AddAddress(ctx context.Context, account, address string, ope
 	if operator {
 		add = s.Commit.AddAddress
 	}
-	err = add(ctx, i.ID, address)
+	err = add(ctx, i.ID, addr)
 	if errors.Is(err, mailstore.ErrExists) {
-		return nil, s.refuseTaken(address, i.ID, operator)
+		return nil, s.refuseTaken(addr, i.ID, operator)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if operator {
-		return notes, s.approveAddress(ctx, i.ID, address)
+		return notes, s.approveAddress(ctx, i.ID, addr)
 	}
 	return notes, nil
 }
@@ -157,16 +158,16 @@ func (s *Addresses) ReleaseReservation(ctx context.Context, address string) (res
 }
 
 // checkAddress checks the form of a new address.
-func checkAddress(address string) error {
-	local, domain, ok := lookup.SplitAddress(address)
+func checkAddress(addr string) error {
+	local, domain, ok := address.Split(addr)
 	if !ok {
 		return mailstore.NewError(mailstore.ErrBadName, "an account needs a whole address, like anna@example.org")
 	}
-	if _, _, err := lookup.CleanAddress(local, domain); err != nil {
-		return mailstore.NewNameError(address, err)
+	if _, _, err := address.ParseParts(local, domain); err != nil {
+		return mailstore.NewNameError(addr, err)
 	}
 	if local != lookup.CatchAll && strings.Contains(local, lookup.CatchAll) {
-		return mailstore.NewNameError(address, errors.New("the only pattern is *@DOMAIN"))
+		return mailstore.NewNameError(addr, errors.New("the only pattern is *@DOMAIN"))
 	}
 	return nil
 }
@@ -218,8 +219,8 @@ func refuseReserved(address string, end time.Time) error {
 
 // checkDomain refuses a valid address whose domain the cluster lacks. For the operator it names a
 // similar one.
-func (s *Addresses) checkDomain(ctx context.Context, address string, operator bool) error {
-	domain := lookup.RecipientDomain(address)
+func (s *Addresses) checkDomain(ctx context.Context, addr string, operator bool) error {
+	domain := address.FindDomain(addr)
 	known, err := s.Lookup.HasDomain(ctx, domain)
 	if err != nil {
 		return err
@@ -249,19 +250,19 @@ func (s *Addresses) checkDomain(ctx context.Context, address string, operator bo
 // withDomain runs add, which creates a valid address, if the address's domain exists. The
 // operator's first address also creates its domain, which is reported in the notes or the error.
 func (s *Addresses) withDomain(
-	ctx context.Context, address string, operator bool, add func() error,
+	ctx context.Context, addr string, operator bool, add func() error,
 ) (notes []string, err error) {
 	names, err := s.Lookup.ListDomainNames()
 	if err != nil {
 		return nil, err
 	}
 	if len(names) > 0 || !operator {
-		if err := s.checkDomain(ctx, address, operator); err != nil {
+		if err := s.checkDomain(ctx, addr, operator); err != nil {
 			return nil, err
 		}
 		return nil, add()
 	}
-	name := lookup.RecipientDomain(address)
+	name := address.FindDomain(addr)
 	keys, err := s.Domains.GenerateFirstKeys(name)
 	if err != nil {
 		return nil, err
@@ -279,11 +280,11 @@ func (s *Addresses) withDomain(
 // checkTargets checks the form of the addresses to which mail is to be forwarded.
 func checkTargets(targets []string) error {
 	for _, target := range targets {
-		local, domain, ok := lookup.SplitAddress(target)
+		local, domain, ok := address.Split(target)
 		if !ok {
 			return mailstore.NewError(mailstore.ErrBadName, "%q is not a whole address, like anna@example.net", target)
 		}
-		if _, _, err := lookup.CleanAddress(local, domain); err != nil {
+		if _, _, err := address.ParseParts(local, domain); err != nil {
 			return mailstore.NewNameError(target, err)
 		}
 	}

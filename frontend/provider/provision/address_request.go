@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -133,7 +134,7 @@ func (s *Addresses) checkRequest(ctx context.Context, c addressRequest) (notes [
 
 // listObjections returns all that speaks against a request.
 func (s *Addresses) listObjections(ctx context.Context, c addressRequest) ([]*objection, error) {
-	domain := lookup.RecipientDomain(c.address)
+	domain := address.FindDomain(c.address)
 	names, err := s.readProviderNames()
 	if err != nil {
 		return nil, err
@@ -185,7 +186,7 @@ func (s *Addresses) listObjections(ctx context.Context, c addressRequest) ([]*ob
 // isUnusual reports whether a name has characters that the requester may not use. The operator's
 // names need only a skeleton in ASCII, without which their look-alikes cannot be found.
 func isUnusual(c addressRequest) bool {
-	local, _, _ := lookup.SplitAddress(c.address)
+	local, _, _ := address.Split(c.address)
 	if !c.by.isOperator() {
 		return !plainName.MatchString(local)
 	}
@@ -204,7 +205,7 @@ func (s *Addresses) listPublicDomains() ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		own = lookup.RecipientDomain(postmaster.Address)
+		own = address.FindDomain(postmaster.Address)
 	}
 	return append([]string{own}, s.Settings.ReadPolicy().AliasDomains...), nil
 }
@@ -226,7 +227,7 @@ func (s *Addresses) listOpenDomains(ctx context.Context, c addressRequest, publi
 
 // listUserDomains returns the domain of an account's main address, and those for aliases.
 func (s *Addresses) listUserDomains(i lookup.AccountInfo) []string {
-	return append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.Settings.ReadPolicy().AliasDomains...)
+	return append([]string{address.FindDomain(i.Addresses[0])}, s.Settings.ReadPolicy().AliasDomains...)
 }
 
 // selectOfferedDomains returns, once each, those domains in which unknown names are free for an account,
@@ -268,8 +269,8 @@ func (s *Addresses) isCaughtByOther(domain string, id mailstore.AccountID) (bool
 // returns "". The public domains count as one. For a token every private alias is another
 // account's, or the answer would show whose it is.
 func (s *Addresses) findLookAlike(c addressRequest, public []string) (string, error) {
-	local, _, _ := lookup.SplitAddress(c.address)
-	domains := []string{lookup.RecipientDomain(c.address)}
+	local, _, _ := address.Split(c.address)
+	domains := []string{address.FindDomain(c.address)}
 	if slices.Contains(public, domains[0]) && local != lookup.CatchAll {
 		domains = public
 	}
@@ -294,7 +295,7 @@ func (s *Addresses) findLookAlike(c addressRequest, public []string) (string, er
 // isOthersLogin reports whether a request ends another account's login by the local part alone. With
 // provider.domain, each domain has its own names, so that is only worth a note to the operator.
 func (s *Addresses) isOthersLogin(c addressRequest) (bool, error) {
-	local, _, _ := lookup.SplitAddress(c.address)
+	local, _, _ := address.Split(c.address)
 	owner, err := s.Lookup.FindLoginOwner(local)
 	if err != nil || owner == 0 || owner == c.account.ID {
 		return false, err
@@ -311,5 +312,5 @@ func (s *Addresses) isOthersLogin(c addressRequest) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return lookup.RecipientDomain(meant) != provider, nil
+	return address.FindDomain(meant) != provider, nil
 }

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -40,9 +41,8 @@ type Alias struct {
 }
 
 // findOwn returns one of an account's addresses as it is stored, and its key in lookup.Aliases.
-func findOwn(i lookup.AccountInfo, address string) (stored, key string, err error) {
-	local, domain, _ := lookup.SplitAddress(address)
-	_, key, err = lookup.CleanAddress(local, domain)
+func findOwn(i lookup.AccountInfo, addr string) (stored, key string, err error) {
+	_, key, err = address.Parse(addr)
 	if err != nil {
 		return "", "", errNotOwn
 	}
@@ -124,9 +124,8 @@ func checkNote(note string) error {
 
 // AddPrivateAlias gives a user a private alias, in lower case. Adding an own address changes nothing. An
 // address that is taken or reserved is mailstore.ErrExists.
-func (s *Addresses) AddPrivateAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
-	local, domain, _ := lookup.SplitAddress(address)
-	_, key, err := lookup.CleanAddress(local, domain)
+func (s *Addresses) AddPrivateAlias(ctx context.Context, id mailstore.AccountID, addr, note string) error {
+	_, key, err := address.Parse(addr)
 	if err != nil {
 		return mailstore.NewError(mailstore.ErrBadName, "this is not a valid address")
 	}
@@ -137,7 +136,7 @@ func (s *Addresses) AddPrivateAlias(ctx context.Context, id mailstore.AccountID,
 		if isOwn(c.Info, key) {
 			return checkRepeatedAlias(c.Aliases[key], note)
 		}
-		if _, err := s.checkRequest(ctx, addressRequest{by: asUser, address: address, account: c.Info}); err != nil {
+		if _, err := s.checkRequest(ctx, addressRequest{by: asUser, address: addr, account: c.Info}); err != nil {
 			return err
 		}
 		if err := s.checkAliasLimits(c, key); err != nil {
@@ -205,9 +204,9 @@ func (s *Addresses) checkAliasLimits(c *commit.AccountChange, address string) er
 
 // ChangeAlias sets the note of one of a user's addresses, and switches it off or on. The main
 // address, reserved names and the addresses of the settings stay on.
-func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
+func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, addr, note string, off bool) error {
 	return s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
-		_, key, err := findOwn(c.Info, address)
+		_, key, err := findOwn(c.Info, addr)
 		if err != nil {
 			return err
 		}
@@ -216,7 +215,7 @@ func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, add
 		if err != nil {
 			return err
 		}
-		owner, err := s.Lookup.FindDomainOwner(lookup.RecipientDomain(key))
+		owner, err := s.Lookup.FindDomainOwner(address.FindDomain(key))
 		if err != nil {
 			return err
 		}
@@ -224,7 +223,7 @@ func (s *Addresses) ChangeAlias(ctx context.Context, id mailstore.AccountID, add
 		if !alias.Private && off != alias.Off && staysOn {
 			return mailstore.NewError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
 		}
-		return editAlias(c, address, &note, &off)
+		return editAlias(c, addr, &note, &off)
 	})
 }
 

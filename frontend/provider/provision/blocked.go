@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -27,8 +28,8 @@ func parseSender(text string) (string, error) {
 		text = strings.TrimPrefix(text, prefix)
 	}
 	sender, err := lookup.CleanSender(text)
-	local, _, _ := lookup.SplitAddress(sender)
-	hasFullDomain := strings.Contains(lookup.RecipientDomain("any@"+sender), ".")
+	local, _, _ := address.Split(sender)
+	hasFullDomain := strings.Contains(address.FindDomain("any@"+sender), ".")
 	if err != nil || !hasFullDomain || strings.ContainsAny(local, notInLocalPart) {
 		return "", mailstore.NewError(mailstore.ErrBadName,
 			"%.80q is neither an address such as news@example.com nor a domain such as example.com", text)

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -181,7 +182,7 @@ func (s *Broadcasts) isSelected(ctx context.Context, b Broadcast, i lookup.Accou
 	if i.Status != lookup.Active && i.Status != lookup.Suspended {
 		return false, nil
 	}
-	inDomain := func(address string) bool { return lookup.RecipientDomain(address) == b.Domain }
+	inDomain := func(addr string) bool { return address.FindDomain(addr) == b.Domain }
 	if b.Domain != "" && !slices.ContainsFunc(i.Addresses, inDomain) {
 		return false, nil
 	}
@@ -242,7 +243,7 @@ func (s *Broadcasts) deliverBatch(ctx context.Context, b *BroadcastProgress) err
 		fallback = domains[0]
 	}
 	if t, err := s.Lookup.Postmaster(); err == nil {
-		fallback = lookup.RecipientDomain(t.Address)
+		fallback = address.FindDomain(t.Address)
 	}
 	m, err := s.Notifier.composeNotice(fallback, "undisclosed-recipients:;", b.Subject, b.Text)
 	if err != nil {

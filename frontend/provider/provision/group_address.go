@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -96,22 +97,22 @@ func (s *Addresses) resolveMembers(ctx context.Context, accounts []string) ([]ma
 }
 
 // checkGroupName returns the key of an address if its form and its domain allow a group.
-func (s *Addresses) checkGroupName(ctx context.Context, address string) (key string, err error) {
+func (s *Addresses) checkGroupName(ctx context.Context, addr string) (key string, err error) {
 	if err := s.Lookup.RequireLevel2("a group address"); err != nil {
 		return "", err
 	}
-	key, _, err = s.Lookup.HashAddress(address)
+	key, _, err = s.Lookup.HashAddress(addr)
 	if err != nil {
-		return "", mailstore.NewNameError(address, err)
+		return "", mailstore.NewNameError(addr, err)
 	}
-	local, domain, _ := lookup.SplitAddress(key)
+	local, domain, _ := address.Split(key)
 	if !plainName.MatchString(local) {
 		return "", errUnusualName
 	}
 	if err := s.checkDomain(ctx, key, true); err != nil {
 		return "", err
 	}
-	settings, err := s.Lookup.ReadDomainSettings(lookup.RecipientDomain(key))
+	settings, err := s.Lookup.ReadDomainSettings(address.FindDomain(key))
 	if err != nil {
 		return "", err
 	}

@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -146,7 +147,7 @@ func (s *Notifier) listNoticeTargets(ctx context.Context, a *lookup.Account, m *
 	}
 	targets := slices.Concat(forwards, redirects)
 	// No mail reaches an address without a valid domain, and the queue would refuse the others too.
-	targets = slices.DeleteFunc(targets, func(address string) bool { return lookup.RecipientDomain(address) == "" })
+	targets = slices.DeleteFunc(targets, func(addr string) bool { return address.FindDomain(addr) == "" })
 	if len(targets) == 0 {
 		return nil, nil
 	}
@@ -159,7 +160,7 @@ func (s *Notifier) listNoticeTargets(ctx context.Context, a *lookup.Account, m *
 func (s *Notifier) deliverNotice(
 	ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string, forward bool,
 ) error {
-	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
+	m, err := s.composeNotice(address.FindDomain(a.Address()), "<"+a.Address()+">", subject, text)
 	if err != nil {
 		return err
 	}
@@ -180,7 +181,7 @@ func (s *Notifier) deliverNotice(
 // DeliverAdvice is deliverNotice with forward, for a notice that must not wait for the queue or the
 // default postmaster. If it cannot be forwarded, it is only in the INBOX.
 func (s *Notifier) DeliverAdvice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string) error {
-	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
+	m, err := s.composeNotice(address.FindDomain(a.Address()), "<"+a.Address()+">", subject, text)
 	if err != nil {
 		return err
 	}
@@ -287,5 +288,5 @@ func FindReportSender(ctx context.Context, r *lookup.Reader) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return "postmaster@" + lookup.RecipientDomain(a.Address()), nil
+	return "postmaster@" + address.FindDomain(a.Address()), nil
 }

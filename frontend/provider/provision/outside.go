@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -64,7 +65,7 @@ func (s *Notifier) queueForOutside(
 	if err != nil {
 		return err
 	}
-	unsigned, err := s.composeNotice(lookup.RecipientDomain(from), "<"+to.Address+">", subject, text)
+	unsigned, err := s.composeNotice(address.FindDomain(from), "<"+to.Address+">", subject, text)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -18,7 +19,7 @@ const MaxDomainAddresses = 100
 
 // ListDomainAddresses returns an account's addresses in a domain, sorted.
 func ListDomainAddresses(i lookup.AccountInfo, domain string) []string {
-	isOutside := func(address string) bool { return lookup.RecipientDomain(address) != domain }
+	isOutside := func(addr string) bool { return address.FindDomain(addr) != domain }
 	addresses := slices.DeleteFunc(slices.Clone(i.Addresses), isOutside)
 	slices.Sort(addresses)
 	return addresses
@@ -27,7 +28,7 @@ func ListDomainAddresses(i lookup.AccountInfo, domain string) []string {
 // refuseOwnedDomain returns an error if an address is in a customer's domain. Such a domain can change
 // hands, so it holds no main address, and none of another account.
 func (s *Addresses) refuseOwnedDomain(c addressRequest) error {
-	domain := lookup.RecipientDomain(c.address)
+	domain := address.FindDomain(c.address)
 	owner, err := s.Lookup.FindDomainOwner(domain)
 	switch {
 	case err != nil || owner == 0:
@@ -42,12 +43,12 @@ func (s *Addresses) refuseOwnedDomain(c addressRequest) error {
 
 // AddDomainAddress gives an account an address or the catch-all in a domain that it owns. The address
 // logs in, and does not count as an alias of the plan. Adding it twice is no error.
-func (s *Addresses) AddDomainAddress(ctx context.Context, id mailstore.AccountID, address string) error {
-	key, err := cleanDomainAddress(address)
+func (s *Addresses) AddDomainAddress(ctx context.Context, id mailstore.AccountID, addr string) error {
+	key, err := cleanDomainAddress(addr)
 	if err != nil {
 		return err
 	}
-	domain := lookup.RecipientDomain(key)
+	domain := address.FindDomain(key)
 	if err := s.releaseFormerReservation(ctx, id, key); err != nil {
 		return err
 	}
@@ -84,9 +85,9 @@ func (s *Addresses) AddDomainAddress(ctx context.Context, id mailstore.AccountID
 var ErrNoOwnDomains = mailstore.NewError(mailstore.ErrNotPermitted, "the account's plan does not include own domains")
 
 // cleanDomainAddress checks a new address in a customer's domain, and returns it in lower case.
-func cleanDomainAddress(address string) (string, error) {
-	local, domain, _ := lookup.SplitAddress(address)
-	_, key, err := lookup.CleanAddress(local, domain)
+func cleanDomainAddress(addr string) (string, error) {
+	local, domain, _ := address.Split(addr)
+	_, key, err := address.ParseParts(local, domain)
 	if err != nil {
 		return "", mailstore.NewError(mailstore.ErrBadName, "this is not a valid address")
 	}
@@ -101,33 +102,33 @@ func cleanDomainAddress(address string) (string, error) {
 
 // releaseFormerReservation frees an address for the owner of its domain. A reservation cannot protect
 // a former owner from somebody who controls the MX records.
-func (s *Addresses) releaseFormerReservation(ctx context.Context, id mailstore.AccountID, address string) error {
+func (s *Addresses) releaseFormerReservation(ctx context.Context, id mailstore.AccountID, addr string) error {
 	if err := s.Directory.CheckMajority(ctx); err != nil {
 		return err
 	}
-	owner, err := s.Lookup.FindDomainOwner(lookup.RecipientDomain(address))
+	owner, err := s.Lookup.FindDomainOwner(address.FindDomain(addr))
 	if err != nil || owner != id {
 		return err
 	}
-	reservation, err := s.Lookup.FindReservation(address)
+	reservation, err := s.Lookup.FindReservation(addr)
 	if err != nil || reservation.Account == 0 {
 		return err
 	}
-	return s.Commit.ReleaseReservation(ctx, address)
+	return s.Commit.ReleaseReservation(ctx, addr)
 }
 
 // RemoveDomainAddress removes an address from a domain that the account owns. Removing it twice is no error.
-func (s *Addresses) RemoveDomainAddress(ctx context.Context, id mailstore.AccountID, address string) error {
+func (s *Addresses) RemoveDomainAddress(ctx context.Context, id mailstore.AccountID, addr string) error {
 	return s.Directory.changeOwn(ctx, id, func(c *commit.AccountChange) error {
-		settings, err := c.DependOnDomain(lookup.RecipientDomain(address))
+		settings, err := c.DependOnDomain(address.FindDomain(addr))
 		if err != nil {
 			return err
 		}
 		if settings.Owner != id {
 			return errNotOwn
 		}
-		if isOwn(c.Info, address) {
-			c.Remove = address
+		if isOwn(c.Info, addr) {
+			c.Remove = addr
 		}
 		return nil
 	})

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/net/idna"
 
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -89,7 +90,7 @@ func (s *Addresses) readProviderNames() (providerNames, error) {
 	policy := s.Settings.ReadPolicy()
 	brand := listNameForms(policy.Provider.Name)
 	for _, domain := range domains {
-		organization := lookup.FindOrganization(domain)
+		organization := address.FindOrganization(domain)
 		label, _, _ := strings.Cut(organization, ".")
 		brand = append(brand, domain, organization, label, decodeLabel(label))
 	}
@@ -149,28 +150,28 @@ func listNameForms(name string) []string {
 
 // isPublished reports whether an address is one of those in the settings, gets the mail of one as its
 // subaddress, or looks like one. The public domains count as one.
-func (n providerNames) isPublished(address string) bool {
-	local, _, _ := lookup.SplitAddress(address)
-	domain := lookup.RecipientDomain(address)
+func (n providerNames) isPublished(addr string) bool {
+	local, _, _ := address.Split(addr)
+	domain := address.FindDomain(addr)
 	return slices.ContainsFunc(n.published, func(published string) bool {
-		name, _, isAddress := lookup.SplitAddress(published)
+		name, _, isAddress := address.Split(published)
 		if !isAddress || lookup.FoldName(name) != lookup.FoldName(local) {
 			return false
 		}
-		other := lookup.RecipientDomain(published)
+		other := address.FindDomain(published)
 		return other == domain || (slices.Contains(n.domains, other) && slices.Contains(n.domains, domain))
 	})
 }
 
 // includesAddress reports whether a reader may take an address for the provider's.
-func (n providerNames) includesAddress(address string) bool {
-	if n.isPublished(address) {
+func (n providerNames) includesAddress(addr string) bool {
+	if n.isPublished(addr) {
 		return true
 	}
-	if !slices.Contains(n.domains, lookup.RecipientDomain(address)) {
+	if !slices.Contains(n.domains, address.FindDomain(addr)) {
 		return false
 	}
-	local, _, _ := lookup.SplitAddress(address)
+	local, _, _ := address.Split(addr)
 	skeleton := lookup.FoldName(local)
 	unnumbered := lookup.FoldName(strings.TrimRight(local, "0123456789"))
 	if n.listed[skeleton] || n.isCompound(skeleton, compound{}) || n.isCompound(unnumbered, compound{}) {

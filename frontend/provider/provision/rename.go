@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -218,7 +219,7 @@ func changesOnlyCase(i lookup.AccountInfo, r Rename) bool {
 	if !isMain(i, r.Old) || !isMain(i, r.New) {
 		return false
 	}
-	has, _, _ := lookup.SplitAddress(i.Addresses[0])
-	wanted, _, _ := lookup.SplitAddress(r.New)
+	has, _, _ := address.Split(i.Addresses[0])
+	wanted, _, _ := address.Split(r.New)
 	return has != wanted
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -20,8 +21,8 @@ var reservedNames = strings.Fields(
 		// Senders and receivers of automatic mail.
 		"mailerdaemon root daemon nobody noreply donotreply altmail dmarc dmarcreports tlsrpt tlsreports billing")
 
-func (p Policy) isReserved(address string) bool {
-	local, _, _ := lookup.SplitAddress(address)
+func (p Policy) isReserved(addr string) bool {
+	local, _, _ := address.Split(addr)
 	if strings.HasPrefix(strings.ToLower(local), "fwd=") { // the return path of forwarded mail
 		return true
 	}
@@ -37,8 +38,8 @@ var plainName = regexp.MustCompile(`^[A-Za-z0-9]+([._-][A-Za-z0-9]+)*$`)
 // CheckCustomer returns mailstore.ErrNotPermitted if an address belongs to one of the provider's
 // own accounts, which only the operator may change. Those are the default postmaster, the
 // owners of reserved names and of the catch-all in provider.domain, and those of isStaff.
-func (s *Addresses) CheckCustomer(ctx context.Context, address string) error {
-	i, err := s.Directory.Resolve(ctx, address)
+func (s *Addresses) CheckCustomer(ctx context.Context, addr string) error {
+	i, err := s.Directory.Resolve(ctx, addr)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return nil
 	}
@@ -46,7 +47,7 @@ func (s *Addresses) CheckCustomer(ctx context.Context, address string) error {
 		return err
 	}
 	speaksForProvider := func(a string) bool {
-		if lookup.RecipientDomain(a) != s.Domains.DescribeProvider().Domain {
+		if address.FindDomain(a) != s.Domains.DescribeProvider().Domain {
 			return false
 		}
 		return s.Settings.ReadPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@")
@@ -56,7 +57,7 @@ func (s *Addresses) CheckCustomer(ctx context.Context, address string) error {
 		return err
 	}
 	if isStaff || s.Directory.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
-		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)
+		return mailstore.NewError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", addr)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -233,7 +234,7 @@ func (s *SignUps) checkSignUp(n SignUp) error {
 	if err != nil {
 		return err
 	}
-	local, domain, _ := lookup.SplitAddress(n.Address)
+	local, domain, _ := address.Split(n.Address)
 	if !slices.Contains(domains, domain) {
 		return mailstore.NewError(mailstore.ErrBadName, "choose one of the domains")
 	}

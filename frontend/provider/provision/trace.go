@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -135,11 +136,7 @@ func (s *Tracer) findTraced(address string) (receiver, whole mailstore.AccountID
 }
 
 func isSameAddress(a, b string) bool {
-	clean := func(address string) string {
-		local, _, _ := lookup.SplitAddress(address)
-		return local + "@" + lookup.RecipientDomain(address)
-	}
-	return strings.EqualFold(clean(a), clean(b))
+	return strings.EqualFold(address.WithCleanDomain(a), address.WithCleanDomain(b))
 }
 
 // TraceAccount returns up to limit events of an account, or all if it is 0, newest first. search

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/queue/domaintable"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // reportHour is the UTC hour from which yesterday is reported. Every node has had two
@@ -181,7 +182,10 @@ type Letter struct {
 }
 
 // Submitter returns the domain of the address that reports come from.
-func Submitter(from string) string { return from[strings.LastIndexByte(from, '@')+1:] }
+func Submitter(from string) string {
+	_, domain, _ := address.Cut(from)
+	return domain
+}
 
 // Period returns the first and the last second of the day.
 func (s Subject) Period() (start, end time.Time) {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -208,12 +209,8 @@ func interleaveFamilies(addrs []netip.Addr) {
 	}
 }
 
-func isASCII(s string) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool { return r >= 0x80 })
-}
-
 func asciiDomain(domain string) (string, error) {
-	if isASCII(domain) {
+	if address.IsASCII(domain) {
 		return strings.ToLower(domain), nil
 	}
 	return idna.Lookup.ToASCII(domain)

@@ -2,40 +2,12 @@ package smtpclient
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore/address"
 )
-
-var quotedString = regexp.MustCompile(`^"([^"\\]|\\.)*"$`)
-
-// wireAddress returns an address as it stands between the angle brackets of a command,
-// or false if it cannot be sent. The result is ASCII unless the local part is not.
-func wireAddress(address string) (string, bool) {
-	at := strings.LastIndexByte(address, '@')
-	if at < 1 || len(address) > 512 || !utf8.ValidString(address) || strings.ContainsFunc(address, unicode.IsControl) {
-		return "", false
-	}
-	local, domain := address[:at], address[at+1:]
-	if !isASCII(domain) {
-		var err error
-		domain, err = asciiDomain(domain)
-		if err != nil {
-			return "", false
-		}
-	}
-	if domain == "" || strings.ContainsAny(domain, ` <>"\`) {
-		return "", false
-	}
-	atoms := !strings.ContainsAny(local, ` "(),:;<>@[\]`) && !strings.Contains("."+local+".", "..")
-	if !atoms && !quotedString.MatchString(local) {
-		local = `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(local) + `"`
-	}
-	return local + "@" + domain, true
-}
 
 // encodeXtext encodes a parameter value (RFC 3461 section 4).
 func encodeXtext(s string) string {
@@ -53,11 +25,11 @@ func encodeXtext(s string) string {
 // encodeORCPT encodes an original recipient. The form for other than ASCII is
 // utf-8-addr-xtext (RFC 6533 section 3), which needs no SMTPUTF8.
 func encodeORCPT(original string) string {
-	kind, address, ok := strings.Cut(original, ";")
+	kind, addr, ok := strings.Cut(original, ";")
 	if ok && (strings.EqualFold(kind, "rfc822") || strings.EqualFold(kind, "utf-8")) {
-		original = address
+		original = addr
 	}
-	if isASCII(original) {
+	if address.IsASCII(original) {
 		return "rfc822;" + encodeXtext(original)
 	}
 	out := []byte("utf-8;")

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/queue/refusal"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -144,11 +145,11 @@ func (a *attempt) encodeAddresses() {
 	a.to = make([]string, len(m.To))
 	fromOK := m.From == ""
 	if !fromOK {
-		a.from, fromOK = wireAddress(m.From)
+		a.from, fromOK = address.FormatPath(m.From)
 	}
 	for i, r := range m.To {
 		var ok bool
-		a.to[i], ok = wireAddress(r.Address)
+		a.to[i], ok = address.FormatPath(r.Address)
 		switch {
 		case !fromOK:
 			a.Results[i] = localResult("5.1.7", "the sender's address is not valid")
@@ -156,10 +157,10 @@ func (a *attempt) encodeAddresses() {
 			a.Results[i] = localResult("5.1.3", "the recipient's address is not valid")
 		default:
 			a.pending = append(a.pending, i)
-			a.utf8 = a.utf8 || !isASCII(a.to[i])
+			a.utf8 = a.utf8 || !address.IsASCII(a.to[i])
 		}
 	}
-	a.utf8 = a.utf8 || m.UTF8 || !isASCII(a.from)
+	a.utf8 = a.utf8 || m.UTF8 || !address.IsASCII(a.from)
 }
 
 // setResults gives recipients their result. Later errors do not change it.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/queue/refusal"
+	"altmail.se/altmail/mailstore/address"
 )
 
 const (
@@ -100,9 +101,9 @@ func (a *attempt) checkExtensions(e extensions, host string) (Result, bool) {
 	switch {
 	case m.RequireTLS && !e.requireTLS:
 		return localResult("5.7.30", "%s does not support REQUIRETLS", host), true
-	case !e.utf8 && (m.UTF8 || !isASCII(a.from)):
+	case !e.utf8 && (m.UTF8 || !address.IsASCII(a.from)):
 		return localResult("5.6.7", "%s does not support SMTPUTF8, which the message needs", host), true
-	case !e.utf8 && !slices.ContainsFunc(a.pending, func(i int) bool { return isASCII(a.to[i]) }):
+	case !e.utf8 && !slices.ContainsFunc(a.pending, func(i int) bool { return address.IsASCII(a.to[i]) }):
 		return localResult("5.6.7", "%s does not support SMTPUTF8, which the address needs", host), true
 	case e.maxSize > 0 && m.Size > e.maxSize:
 		return localResult("5.3.4", "the message has %d bytes, and %s accepts %d", m.Size, host, e.maxSize), true
@@ -153,7 +154,7 @@ func (x *transaction) prepareCommands() (offered []int) {
 	x.commands = append(make([]string, 0, len(x.pending)+2), x.mailCommand(ext))
 	for _, i := range x.pending {
 		switch {
-		case !ext.utf8 && !isASCII(x.to[i]):
+		case !ext.utf8 && !address.IsASCII(x.to[i]):
 			r := x.localResult("5.6.7", "%s does not support SMTPUTF8, which the address needs", x.host)
 			if x.conn.degraded {
 				x.offerResult([]int{i}, r.asDeferred())

@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/frontend/sieve/scriptcache"
 	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -248,7 +249,7 @@ func (f *Filter) buildInput(d *decision, mark string, budget int) *sieve.Input {
 		Budget:      budget,
 		Costly:      d.loader.Reserve,
 		Environment: map[string]string{
-			"version": cfg.Version, "host": cfg.Host, "domain": lookup.RecipientDomain(f.Address),
+			"version": cfg.Version, "host": cfg.Host, "domain": address.FindDomain(f.Address),
 		},
 	}
 	if client, ok := m.Remote.(*net.TCPAddr); ok {

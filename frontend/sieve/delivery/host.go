@@ -10,6 +10,7 @@ import (
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sieve/scriptcache"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -118,9 +119,9 @@ func (h *host) Remembered(key string) (bool, error) {
 	return h.account.Remembered(key, h.now)
 }
 
-func (h *host) Owns(address string) (bool, error) {
-	_, domain, _ := lookup.SplitAddress(address)
-	clean, err := lookup.CleanDomain(domain)
+func (h *host) Owns(addr string) (bool, error) {
+	_, domain, _ := address.Split(addr)
+	clean, err := address.CleanDomain(domain)
 	if err != nil {
 		return false, nil
 	}
@@ -128,7 +129,7 @@ func (h *host) Owns(address string) (bool, error) {
 	if served, err := store.LocalDomain(clean); err != nil || !served {
 		return false, err
 	}
-	return store.Owns(h.ctx, h.account.ID(), address)
+	return store.Owns(h.ctx, h.account.ID(), addr)
 }
 
 func (h *host) FindPrivateAlias(address string) (string, error) {

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -36,7 +36,7 @@ func (f *Filter) keepAfterFailure(d *decision) (*commit.Outcome, error) {
 The message was kept with the keyword %s, and none of the script's
 actions was carried out. The same happens to other messages on which the
 script fails. You get this notice at most once a day.`, d.name, d.fault, FailedKeyword)
-	raw := notice.Compose(f.Runner.cfg.Brand.ReadProvider(), lookup.RecipientDomain(to), "<"+to+">",
+	raw := notice.Compose(f.Runner.cfg.Brand.ReadProvider(), address.FindDomain(to), "<"+to+">",
 		"Your mail filter failed", text, f.Message.Now)
 	m, err := ingest.Message(raw)
 	if err != nil {
@@ -155,11 +155,11 @@ func buildEnvelope(from string, facts sign.Facts, to ...string) mailstore.Envelo
 	e := mailstore.Envelope{
 		From:     from,
 		EightBit: facts.EightBit,
-		UTF8:     facts.UTF8 || strings.ContainsFunc(from, func(c rune) bool { return c > unicode.MaxASCII }),
+		UTF8:     facts.UTF8 || !address.IsASCII(from),
 	}
-	for _, address := range to {
-		if domain := lookup.RecipientDomain(address); domain != "" {
-			e.To = append(e.To, mailstore.Addressee{Address: address[:strings.LastIndexByte(address, '@')+1] + domain})
+	for _, addr := range to {
+		if address.FindDomain(addr) != "" {
+			e.To = append(e.To, mailstore.Addressee{Address: address.WithCleanDomain(addr)})
 		}
 	}
 	return e
@@ -209,7 +209,7 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	if e.To == nil {
 		return effect, nil
 	}
-	signatures, err := f.Runner.cfg.Sign(lookup.RecipientDomain(mail.From), mail.Raw)
+	signatures, err := f.Runner.cfg.Sign(address.FindDomain(mail.From), mail.Raw)
 	if err != nil {
 		return commit.Effect{}, err
 	}

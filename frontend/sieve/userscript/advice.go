@@ -10,6 +10,7 @@ import (
 
 	"altmail.se/altmail/frontend/sieve/scriptcache"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -24,7 +25,7 @@ func listUnusableTargets(ctx context.Context, a *lookup.Account, src []byte) (wa
 		return nil, err
 	}
 	for _, target := range info.Targets {
-		if _, err := lookup.CleanTypedAddress(target); err != nil && !strings.Contains(target, "${") {
+		if _, err := address.ParseTyped(target); err != nil && !strings.Contains(target, "${") {
 			warnings = append(warnings, err.Error())
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -133,7 +134,7 @@ func cleanRule(r *lookup.Reader, a *lookup.Account, rule Rule) (_ Rule, err erro
 	if !allowed.Forwarding || !allowed.Redirects {
 		return Rule{}, mailstore.NewError(mailstore.ErrNotPermitted, "the plan does not include forwarding by a filter")
 	}
-	rule.Forward, err = lookup.CleanTypedAddress(rule.Forward)
+	rule.Forward, err = address.ParseTyped(rule.Forward)
 	if err != nil {
 		return Rule{}, err
 	}

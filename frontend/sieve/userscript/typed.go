@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -37,8 +38,9 @@ func cleanAddressText(text string) (string, error) {
 
 // encodeDomain returns a text that ends in an international domain with that in ASCII, and "" for any other.
 func encodeDomain(text string) string {
-	domain := strings.TrimPrefix(text[strings.LastIndex(text, "@")+1:], ".")
-	ascii, err := lookup.CleanDomain(domain)
+	_, domain, _ := address.Cut(text)
+	domain = strings.TrimPrefix(domain, ".")
+	ascii, err := address.CleanDomain(domain)
 	if err != nil || !strings.Contains(ascii, "xn--") || strings.EqualFold(ascii, domain) {
 		return ""
 	}

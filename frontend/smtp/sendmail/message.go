@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore/address"
 )
 
 var (
@@ -95,13 +96,9 @@ func (g origin) formatSender() string {
 }
 
 // isLocalName reports whether an address names a user of the host.
-func (g origin) isLocalName(address string) bool {
-	at := strings.LastIndexByte(address, '@')
-	if at < 0 {
-		return true
-	}
-	domain := strings.ToLower(address[at+1:])
-	if !strings.Contains(domain, ".") || domain == "localhost.localdomain" {
+func (g origin) isLocalName(addr string) bool {
+	_, domain, found := address.Cut(strings.ToLower(addr))
+	if !found || !strings.Contains(domain, ".") || domain == "localhost.localdomain" {
 		return true
 	}
 	return domain == g.host && !g.hostIsOurs

@@ -25,6 +25,7 @@ import (
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -211,7 +212,7 @@ func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (mai
 	if err != nil {
 		return 0, origin{}, err
 	}
-	g := origin{user: user, host: strings.ToLower(cfg.Host), domain: lookup.RecipientDomain(a.Address())}
+	g := origin{user: user, host: strings.ToLower(cfg.Host), domain: address.FindDomain(a.Address())}
 	ours, err := s.Lookup.HasDomain(ctx, cfg.Domain)
 	if err != nil {
 		return 0, origin{}, err
@@ -239,14 +240,14 @@ func (g origin) resolveRecipients(list []mail.Address) (to []mailstore.Addressee
 		if g.isLocalName(a.Address) {
 			a.Address = g.operator
 		}
-		local := a.Address[:strings.LastIndexByte(a.Address, '@')]
-		domain := lookup.RecipientDomain(a.Address)
-		address := local + "@" + domain
-		if !isValidAddress(address) {
+		local, _, _ := address.Cut(a.Address)
+		domain := address.FindDomain(a.Address)
+		addr := local + "@" + domain
+		if !isValidAddress(addr) {
 			return nil, refuse(exData, "%q is not a mail address; nothing was sent", a.Address)
 		}
-		if !slices.ContainsFunc(to, func(b mailstore.Addressee) bool { return b.Address == address }) {
-			to = append(to, mailstore.Addressee{Address: address})
+		if !slices.ContainsFunc(to, func(b mailstore.Addressee) bool { return b.Address == addr }) {
+			to = append(to, mailstore.Addressee{Address: addr})
 		}
 	}
 	return to, nil
@@ -264,16 +265,16 @@ func isValidAddress(address string) bool {
 
 // isUnknown reports whether the cluster certainly lacks an address of its own domains. The queue
 // retries or returns what cannot be delivered, so one recipient does not keep mail from the others.
-func (s *Server) isUnknown(ctx context.Context, address string) bool {
-	at := strings.LastIndexByte(address, '@')
-	ours, err := s.Lookup.IsDeliveredHere(address)
+func (s *Server) isUnknown(ctx context.Context, addr string) bool {
+	ours, err := s.Lookup.IsDeliveredHere(addr)
 	if err != nil {
 		return isAddressError(err)
 	}
 	if !ours {
 		return false
 	}
-	_, err = s.Directory.Route(ctx, address[:at], address[at+1:], 0)
+	local, domain, _ := address.Split(addr)
+	_, err = s.Directory.Route(ctx, local, domain, 0)
 	return isAddressError(err)
 }
 

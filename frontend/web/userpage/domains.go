@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/frontend/provider/owndomain"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -120,19 +121,19 @@ func checkDomain(q *request) error {
 func addDomainAddress(q *request) error {
 	id := q.User.Account.ID()
 	q.itemName = q.readField("name")
-	address := q.readField("local")
-	if !strings.Contains(address, "@") {
-		address += "@" + q.itemName
+	addr := q.readField("local")
+	if !strings.Contains(addr, "@") {
+		addr += "@" + q.itemName
 	}
-	if err := q.Provision.Addresses.AddDomainAddress(q.ctx, id, address); err != nil {
+	if err := q.Provision.Addresses.AddDomainAddress(q.ctx, id, addr); err != nil {
 		return err
 	}
-	settings, err := q.Provision.Lookup.ReadDomainSettings(lookup.RecipientDomain(address))
+	settings, err := q.Provision.Lookup.ReadDomainSettings(address.FindDomain(addr))
 	if err != nil {
 		return err
 	}
 	done := "The address is added."
-	if isCatchAll(address) {
+	if isCatchAll(addr) {
 		done = "The catch-all is on."
 	}
 	if settings.Location == lookup.Elsewhere {

@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -136,15 +137,15 @@ func saveForward(q *request) error {
 		return mailstore.NewError(errInput, "name an address to forward to")
 	}
 	for _, target := range targets {
-		if _, err := lookup.CleanTypedAddress(target); err != nil {
+		if _, err := address.ParseTyped(target); err != nil {
 			return err
 		}
 	}
-	address := q.readField("address")
-	if err := q.Provision.Addresses.SetOwnForward(q.ctx, q.User.Account.ID(), address, targets); err != nil {
+	addr := q.readField("address")
+	if err := q.Provision.Addresses.SetOwnForward(q.ctx, q.User.Account.ID(), addr, targets); err != nil {
 		return err
 	}
-	return q.warnAboutForward(address)
+	return q.warnAboutForward(addr)
 }
 
 func stopForward(q *request) error {

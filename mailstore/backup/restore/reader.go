@@ -123,16 +123,8 @@ func (r *Reader) Close() error {
 
 // Account opens the account that had an address. It returns mailstore.ErrNoAddress if none
 // had it. With repo.ByGroup, the bodies of the account before are no longer readable.
-func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, error) {
-	local, domain, ok := lookup.SplitAddress(address)
-	if !ok {
-		return nil, mailstore.ErrNoAddress
-	}
-	_, key, err := lookup.CleanAddress(local, domain)
-	if err != nil {
-		return nil, err
-	}
-	h, err := r.store.AddressHash(key)
+func (r *Reader) Account(ctx context.Context, addr string) (*lookup.Account, error) {
+	_, h, err := r.store.HashAddress(addr)
 	if err != nil {
 		return nil, err
 	}
