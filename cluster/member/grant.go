@@ -95,6 +95,9 @@ func (m *Manager) answerJoin(ctx context.Context, req *joinRequest, exporter []b
 	}
 
 	grant, answer, err := m.grantJoin(ctx, req, exporter)
+	if errors.Is(err, ErrTooOld) && req.Level == 0 { // see checkClusterLevel
+		return joinReply{Error: formatRefusal(err)}
+	}
 	if err != nil {
 		// Do not log fields of an unauthenticated request.
 		m.joinLog.Do(func() { m.Log.Warn("refused a join request", "remote", remote, "err", err) })
@@ -170,8 +173,8 @@ func parseJoiner(req *joinRequest) (Node, error) {
 
 // checkJoiner refuses a node whose feature level is too low or whose name is taken.
 func (m *Manager) checkJoiner(joiner Node, tok Token) error {
-	if need := m.Levels.Level(cluster.Directory); joiner.Level < need {
-		return fmt.Errorf("%w (it supports feature level %d, the cluster uses %d)", ErrTooOld, joiner.Level, need)
+	if need := m.findJoinLevel(); joiner.Level < need {
+		return fmt.Errorf("%w"+levelsFormat, ErrTooOld, joiner.Level, need)
 	}
 	nodes, err := m.Store.Nodes()
 	if err != nil {

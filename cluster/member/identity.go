@@ -40,6 +40,8 @@ type Identity struct {
 	Peers []Node `json:"peers"`
 	// Contacts are the last good addresses of the peers. The slice is replaced, and never modified.
 	Contacts []cluster.Contact `json:"contacts,omitempty"`
+	// Level is the highest feature level that this node has seen in the directory. Releases before 0.3.0 store none.
+	Level uint32 `json:"level,omitempty"`
 	// Removed means that the node left or was evicted. It must not start again.
 	Removed bool `json:"removed,omitempty"`
 	// Superseded names a later incarnation of the cluster that excludes this node. The

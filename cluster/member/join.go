@@ -205,16 +205,17 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 	if err != nil {
 		return Identity{}, err
 	}
+	req := joinRequest{
+		Token:   tok.ID[:],
+		CSR:     csr,
+		Node:    p.Node.String(),
+		Name:    name,
+		Address: address,
+		Level:   level,
+	}
 	var errs []error
 	for _, addr := range tok.Addrs {
-		grant, err := askToJoin(ctx, addr, tok, joinRequest{
-			Token:   tok.ID[:],
-			CSR:     csr,
-			Node:    p.Node.String(),
-			Name:    name,
-			Address: address,
-			Level:   level,
-		})
+		grant, err := requestGrant(ctx, addr, tok, req)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", addr, err))
 			continue
@@ -222,6 +223,14 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 		return acceptGrant(ring, grant, p, name, address)
 	}
 	return Identity{}, fmt.Errorf("could not join: %w", errors.Join(errs...))
+}
+
+// requestGrant asks one member to admit a node, unless its cluster is too old for that node.
+func requestGrant(ctx context.Context, addr string, tok *pki.Token, req joinRequest) (*joinGrant, error) {
+	if err := checkClusterLevel(ctx, addr, tok, req); err != nil {
+		return nil, err
+	}
+	return askToJoin(ctx, addr, tok, req)
 }
 
 // loadOrCreatePending returns the id and key of the join under way, or stores new ones.

@@ -79,3 +79,33 @@ func TestSeedRaisesAllGroups(t *testing.T) {
 		}
 	}
 }
+
+func TestJoinSkipsNoRelease(t *testing.T) {
+	w, f := found(t)
+	tok := f.token(t, 0)
+	if _, err := Join(t.Context(), newRing(t), tok, "second", joinerAddr, 3); !errors.Is(err, ErrClusterTooOld) {
+		t.Fatalf("a node of level 3 joins a cluster of level 1: %v", err)
+	}
+	f.m.Level = 3 // as in a new cluster that has not raised its groups yet
+	if _, err := Join(t.Context(), newRing(t), tok, "second", joinerAddr, 1); !errors.Is(err, ErrTooOld) {
+		t.Fatalf("a node of level 1 joins a member of level 3: %v", err)
+	}
+	if len(w.nodes) != 1 {
+		t.Fatalf("a refused node is a member: %v", w.nodes)
+	}
+	if _, err := Join(t.Context(), newRing(t), tok, "second", joinerAddr, 3); err != nil {
+		t.Fatalf("a refusal has used up the token: %v", err)
+	}
+}
+
+func TestIdentityKeepsLevel(t *testing.T) {
+	w := newWorld(t, 1)
+	follower := w.cluster(2)[1]
+	for _, level := range []uint32{2, 1} { // a state that is copied again begins at level 1
+		w.levels[cluster.Directory] = level
+		testkit.NoError(t, follower.step())
+		if got := follower.local.Identity().Level; got != 2 {
+			t.Errorf("the identity has level %d, want 2", got)
+		}
+	}
+}

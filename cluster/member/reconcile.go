@@ -179,12 +179,15 @@ func (m *Manager) seedDirectory(ctx context.Context) error {
 }
 
 // saveMembers keeps the members' addresses and the groups in the keyring, to
-// find the others again after any change of address.
+// find the others again after any change of address. It also keeps the feature level, which a later
+// release checks before it opens the stores.
 func (m *Manager) saveMembers(nodes []Node, groups []cluster.GroupID) error {
 	if _, self := findNode(nodes, m.Self); !self {
 		return nil // the directory has not arrived here, or we are gone
 	}
+	level := m.Levels.Level(cluster.Directory)
 	return m.Local.Update(func(i *Identity) {
+		i.Level = max(i.Level, level)
 		i.Peers = nodes
 		for _, g := range groups {
 			if !slices.Contains(i.Groups, g) {

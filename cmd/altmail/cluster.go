@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/upgrade"
 	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/cmd/altmail/setup"
 	"altmail.se/altmail/crypto/keyring"
@@ -119,6 +120,8 @@ func joinCluster(e *env, path string, tok *pki.Token) (*config.Config, member.Id
 	case errors.Is(err, member.ErrNoToken):
 		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired, or was revoked. "+
 			"Create another on a running node: altmail cluster invite")
+	case errors.Is(err, member.ErrClusterTooOld):
+		err = upgrade.ErrSkipped
 	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
 		err = exit.Errorf(exit.Config,
 			"%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)

@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/upgrade"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/smtp/junk"
@@ -45,6 +46,7 @@ func (c *configCheckCmd) Run(e *env) error {
 	p := &preflight{e: e, cfg: cfg, problems: []string{}, warnings: []string{}}
 	if !c.SyntaxOnly {
 		p.running = isListening(cfg.AdminSocket())
+		p.checkUpgrade()
 		p.mergeClusterSettings()
 		// Ports come first: the service may bind low ones, but its user alone may not.
 		p.checkPorts()
@@ -148,6 +150,22 @@ func (p *preflight) addWarning(format string, a ...any) {
 
 func (p *preflight) note(format string, a ...any) {
 	fmt.Fprintf(p.e.stderr, "note: "+format+"\n", a...)
+}
+
+// checkUpgrade checks that this program may replace that of the running node. The package then
+// does not restart a node into a refusal. server.CheckStart covers a stopped node.
+func (p *preflight) checkUpgrade() {
+	if !p.running {
+		return
+	}
+	status, err := adminclient.FetchStatus(p.e.ctx, p.cfg.AdminSocket())
+	if err != nil {
+		p.note("the cluster's feature level was not checked: %s", formatError(err))
+		return
+	}
+	if err := upgrade.CheckStatus(status); err != nil {
+		p.fail("%v", err)
+	}
 }
 
 // mergeClusterSettings makes the checks see the settings that a restart would apply.

@@ -31,7 +31,8 @@ func findOwnArchive() string {
 	return filepath.Join(releasesDir, server.Release()+".zip")
 }
 
-// TestReadReleases checks that this build serves the data directory and restores the backup of every release.
+// TestReadReleases checks that this build restores the backup of every release. It must serve the data
+// directory too, or refuse it unchanged if that would skip a release.
 func TestReadReleases(t *testing.T) {
 	t.Parallel()
 	if _, err := os.Stat(findOwnArchive()); err != nil {

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/upgrade"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/escrow"
 )
@@ -25,7 +26,8 @@ type Data struct {
 	lock *datadir.Lock
 }
 
-// OpenData locks the data directory of an existing node and opens its keyring.
+// OpenData locks the data directory of an existing node and opens its keyring. It returns
+// upgrade.ErrSkipped, before anything but the lock is written, if the node's cluster is too old.
 func OpenData(cfg *config.Config, key keyring.Source) (*Data, error) {
 	d := &Data{}
 	var err error
@@ -50,6 +52,9 @@ func OpenData(cfg *config.Config, key keyring.Source) (*Data, error) {
 	}
 	if !isNode {
 		return nil, errors.Join(noNode(cfg), d.Close())
+	}
+	if err := upgrade.CheckData(cfg, d.Ring, d.Local.Identity()); err != nil {
+		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
 }
