@@ -39,7 +39,7 @@ func TestCutLinkAtAnyLoad(t *testing.T) {
 			{4, 3, [][2]int{{0, 3}, {1, 3}, {2, 3}}, []int{3}}, // the non-voter is down
 		} {
 			t.Run(fmt.Sprint(load.sync, c), func(t *testing.T) {
-				runWorldWithVoters(t, c.size, c.voters, 0, func(w *world) {
+				runWorldWithVoters(t, c.size, c.voters, func(w *world) {
 					w.setFault(cutUnderLoad(load.sync, load.calls))
 					<-time.After(15 * time.Second)
 					w.checkUnfit(0, 20*time.Second)
@@ -59,7 +59,7 @@ func TestCutLinkAtAnyLoad(t *testing.T) {
 
 // TestCopyingNonVoterBlamesNoVoter fills the link between a non-voter and its source.
 func TestCopyingNonVoterBlamesNoVoter(t *testing.T) {
-	runWorldWithVoters(t, 4, 3, 0, func(w *world) {
+	runWorldWithVoters(t, 4, 3, func(w *world) {
 		w.checkUnfit(1, 15*time.Second)
 		w.setFault(fault{call: func(_ *world, from, to, _ int) time.Duration {
 			return min(dropIf(min(from, to) == 0 && max(from, to) == 3), 600*ms)

@@ -114,7 +114,7 @@ type Monitor struct {
 
 // member is what a Monitor keeps about one run of a node.
 type member struct {
-	report    *report // nil if it has sent none, as version 0.1.0 does
+	report    *report // nil until it has sent one
 	reportAge int     // in rounds
 	lastSick  time.Time
 	stalled   time.Time // since when, or zero
@@ -236,9 +236,6 @@ func (m *Monitor) exchangeReports(ctx context.Context, id cluster.NodeID, own *r
 	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout+m.Verdict().Patience)
 	defer cancel()
 	response, err := m.peers.Call(ctx, id, cluster.MethodProbe, request)
-	if errors.Is(err, transport.ErrNoMethod) {
-		return nil // version 0.1.0 has read the whole probe, so the link works
-	}
 	if err != nil {
 		return err
 	}

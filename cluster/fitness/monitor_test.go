@@ -49,7 +49,7 @@ type world struct {
 type node struct {
 	w       *world
 	number  int
-	handler cluster.Handler // nil in version 0.1.0
+	handler cluster.Handler
 	monitor *Monitor
 	stop    func()
 }
@@ -72,9 +72,6 @@ func (n *node) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method, re
 	w.mu.Unlock()
 	if !cluster.Sleep(ctx, delay) {
 		return nil, ctx.Err()
-	}
-	if peer.handler == nil {
-		return nil, transport.ErrNoMethod
 	}
 	return peer.handler(ctx, n.Self(), req[0])
 }
@@ -104,12 +101,12 @@ func (n *node) MeasureWork(mustSync bool) Work {
 	return w.fault.work(w, n.number)
 }
 
-// runWorld runs a test with size nodes, of which the last old ones have version 0.1.0.
-func runWorld(t *testing.T, size, old int, test func(*world)) {
-	runWorldWithVoters(t, size, min(size, 5), old, test)
+// runWorld runs a test with size nodes.
+func runWorld(t *testing.T, size int, test func(*world)) {
+	runWorldWithVoters(t, size, min(size, 5), test)
 }
 
-func runWorldWithVoters(t *testing.T, size, voters, old int, test func(*world)) {
+func runWorldWithVoters(t *testing.T, size, voters int, test func(*world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, rng: rand.New(rand.NewPCG(1, 2))}
 		for i := range size {
@@ -117,7 +114,7 @@ func runWorldWithVoters(t *testing.T, size, voters, old int, test func(*world)) 
 			w.nodes = append(w.nodes, &node{w: w, number: i, stop: func() {}})
 		}
 		w.members.Voters = w.members.All[:voters]
-		for i := range size - old {
+		for i := range size {
 			w.restartNode(i)
 		}
 		test(w)
@@ -218,7 +215,7 @@ func TestOneSickNodeIsFound(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, size := range []int{3, 4, 6} {
-				runWorld(t, size, 0, func(w *world) {
+				runWorld(t, size, func(w *world) {
 					w.checkUnfit(1, 10*time.Second)
 					w.setFault(c.fault)
 					<-time.After(c.seconds * time.Second)
@@ -258,7 +255,7 @@ func TestNobodyIsBlamed(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWorld(t, 3, 0, func(w *world) {
+			runWorld(t, 3, func(w *world) {
 				w.setFault(f)
 				w.checkUnfit(0, 3*time.Minute)
 			})
@@ -278,7 +275,7 @@ func TestStallsUnderOverload(t *testing.T) {
 		"silent":    {fault{call: silent.call, work: setWork(busy, busy, busy).work}, 6 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runWorld(t, 3, 0, func(w *world) {
+			runWorld(t, 3, func(w *world) {
 				w.setFault(fault{work: func(w *world, node int) Work {
 					stall := time.Since(w.begun) - time.Duration(node+1)*25*time.Second
 					if stall > 0 && stall < 8*time.Second {
@@ -299,7 +296,7 @@ func TestStallsUnderOverload(t *testing.T) {
 }
 
 func TestBothEndsOfABadLinkAreUnfit(t *testing.T) {
-	runWorld(t, 3, 0, func(w *world) {
+	runWorld(t, 3, func(w *world) {
 		w.checkUnfit(2, 10*time.Second)
 		w.setFault(fault{call: func(_ *world, from, to, _ int) time.Duration { return dropIf(from+to == 1) }})
 		<-time.After(6 * time.Second)
@@ -311,7 +308,7 @@ func TestBothEndsOfABadLinkAreUnfit(t *testing.T) {
 
 func TestLinksReturnOneByOne(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
-		runWorld(t, 3, 0, func(w *world) {
+		runWorld(t, 3, func(w *world) {
 			w.checkUnfit(1, 10*time.Second)
 			w.setFault(silent)
 			<-time.After(10 * time.Second)
@@ -332,7 +329,7 @@ func TestLinksReturnOneByOne(t *testing.T) {
 }
 
 func TestSickNodeMayLeadIfItIsNeeded(t *testing.T) {
-	runWorld(t, 3, 0, func(w *world) {
+	runWorld(t, 3, func(w *world) {
 		f := setWork(Work{}, slowSync)
 		w.setFault(f)
 		<-time.After(10 * time.Second)
@@ -346,7 +343,7 @@ func TestSickNodeMayLeadIfItIsNeeded(t *testing.T) {
 }
 
 func TestStuckNodeAmongFullOnes(t *testing.T) {
-	runWorld(t, 3, 0, func(w *world) {
+	runWorld(t, 3, func(w *world) {
 		w.setFault(setWork(Work{Full: true, Apply: never}, fullDisk, fullDisk))
 		<-time.After(12 * time.Second) // such a cluster counts as overloaded
 		w.checkUnfit(1, 10*time.Second, 0)
@@ -355,7 +352,7 @@ func TestStuckNodeAmongFullOnes(t *testing.T) {
 
 func TestProbation(t *testing.T) {
 	for _, restarts := range []bool{false, true} {
-		runWorld(t, 3, 0, func(w *world) {
+		runWorld(t, 3, func(w *world) {
 			w.checkUnfit(1, 10*time.Second)
 			w.setFault(silent)
 			<-time.After(10 * time.Second)
@@ -376,7 +373,7 @@ func TestProbation(t *testing.T) {
 }
 
 func TestIdleNodesSyncOnlyToCompare(t *testing.T) {
-	runWorld(t, 3, 0, func(w *world) {
+	runWorld(t, 3, func(w *world) {
 		countSyncs := func() int {
 			w.mu.Lock()
 			defer w.mu.Unlock()
@@ -396,28 +393,6 @@ func TestIdleNodesSyncOnlyToCompare(t *testing.T) {
 			w.t.Errorf("%d syncs of healthy, idle nodes", after-before)
 		}
 	})
-}
-
-func TestBesideThePreviousVersion(t *testing.T) {
-	for _, c := range []struct {
-		old   int
-		fault fault
-		unfit []int
-	}{
-		{1, silent, []int{0}},
-		{1, setWork(slowSync), []int{0}},
-		{1, setWork(slowSync, slowSync), nil},
-		{2, silent, []int{0}},
-		{2, setWork(fullDisk), []int{0}},
-		{2, setWork(slowSync), nil}, // the other disks may be as slow
-	} {
-		runWorld(t, 3, c.old, func(w *world) {
-			w.checkUnfit(0, 20*time.Second)
-			w.setFault(c.fault)
-			<-time.After(10 * time.Second)
-			w.checkUnfit(0, 10*time.Second, c.unfit...)
-		})
-	}
 }
 
 func TestStarvedCPUIsNamed(t *testing.T) {

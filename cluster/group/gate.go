@@ -18,9 +18,6 @@ const gateParallel = 16
 // entries must be stored and pinned. An entry that is committed, or becomes committed during the
 // wait, passes without its bodies, which are fetched later (R9).
 func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
-	if err := checkNoStandIn(req); err != nil {
-		return nil, err // a leader of version 0.1.0 does not check that
-	}
 	want, err := g.listGatedEntries(req)
 	if err != nil {
 		return nil, err

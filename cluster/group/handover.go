@@ -156,8 +156,8 @@ func (g *Group) yieldLeadership() {
 	}
 }
 
-// pollFollowers lets a leader poll the members. It requests a hand-over for the reasons that no probe
-// shows: a wrong clock, or the complaint of a follower of version 0.1.0.
+// pollFollowers lets a leader poll the members. It requests a hand-over if its clock is wrong, which
+// no probe shows.
 func (g *Group) pollFollowers() {
 	term := g.leadingTerm()
 	if term == 0 {
@@ -165,30 +165,18 @@ func (g *Group) pollFollowers() {
 	}
 	polled := time.Now()
 	g.pollStatusWithin(g.o.Tuning.CallWait)
-	reports, _ := g.voterReports(polled)
-	isShutOut := func(p peerReport) bool { return p.shutOut && p.term == term }
-	h := handover{term: term}
-	var heir int // an index into reports, or -1
-	switch {
-	case g.isUnfit(g.o.Node):
+	if g.isUnfit(g.o.Node) {
 		return // reviewLeader names the reason
-	case slices.ContainsFunc(reports, isShutOut):
-		// A voter that can call this node can also replicate to it.
-		h.alarm.Kind = AlarmPortClosed
-		heir = slices.IndexFunc(reports, func(p peerReport) bool { return !isShutOut(p) })
-	case !g.clockAgreed(0, polled):
-		h.alarm.Kind = AlarmClock
-		heir = slices.IndexFunc(reports, func(p peerReport) bool {
-			return g.clockAgreed(p.offset, polled) && !g.isUnfit(nodeOf(p.server))
-		})
-		if heir < 0 {
-			return // the right time is unknown, and entry time is safe under any leader
-		}
-	default:
+	}
+	if g.clockAgreed(0, polled) {
 		return
 	}
-	if heir >= 0 {
-		h.heir = nodeOf(reports[heir].server)
+	reports, _ := g.voterReports(polled)
+	heir := slices.IndexFunc(reports, func(p peerReport) bool {
+		return g.clockAgreed(p.offset, polled) && !g.isUnfit(nodeOf(p.server))
+	})
+	if heir < 0 {
+		return // the right time is unknown, and entry time is safe under any leader
 	}
-	g.succession.requestHandover(h)
+	g.succession.requestHandover(handover{term: term, alarm: Alarm{Kind: AlarmClock}, heir: nodeOf(reports[heir].server)})
 }

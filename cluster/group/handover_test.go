@@ -55,7 +55,7 @@ func TestSickLeaderIsReplaced(t *testing.T) {
 		"only heartbeats pass": func(l, f *testNode, _ *atomic.Bool) { l.w.net.DropCalls(l.id, f.id) },
 		"it does not give way": func(l, f *testNode, _ *atomic.Bool) {
 			l.w.net.DropCalls(l.id, f.id)
-			l.router.remove(l.g) // it gets no verdict, as in version 0.1.0
+			l.router.remove(l.g) // it gets no verdict
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

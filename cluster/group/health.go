@@ -27,7 +27,6 @@ type peerReport struct {
 	applied   uint64
 	durable   uint64
 
-	shutOut  bool // it can call a majority, but not its leader; only version 0.1.0 says so
 	refusing bool // it leads, but would refuse a proposal with a body
 	// took is the duration of the call. roundTrip is the shorter of the last two, because
 	// a single call may include a dial or a stall.
@@ -135,7 +134,7 @@ const (
 	flagHasSpace
 	flagInTerm
 	flagRepairing
-	flagShutOut
+	_ // reserved: version 0.1.0 used it
 	flagRefusing
 )
 
@@ -170,7 +169,6 @@ func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
 		last:      number(1),
 		applied:   number(2),
 		durable:   number(3),
-		shutOut:   flags&flagShutOut != 0,
 		refusing:  flags&flagRefusing != 0,
 		took:      took,
 	}

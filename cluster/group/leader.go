@@ -130,7 +130,6 @@ type AlarmKind string
 // These are the kinds of alarm.
 const (
 	AlarmClock      AlarmKind = "clock"            // this node's clock is far from the majority's
-	AlarmPortClosed AlarmKind = "port-closed"      // members cannot call this leader
 	AlarmSick       AlarmKind = "sick"             // this leader is much slower than another would be
 	AlarmDiverged   AlarmKind = "state-differs"    // this node's state differs from the majority's
 	AlarmNoMajority AlarmKind = "no-common-state"  // no value of the digest has a majority: read-only
@@ -148,7 +147,6 @@ const (
 // alarmTexts are the log messages of the alarms.
 var alarmTexts = map[AlarmKind]string{
 	AlarmClock:      "this node's clock differs from the other nodes' clocks, so it hands over leadership: check time synchronization",
-	AlarmPortClosed: "other nodes cannot reach this node's cluster port, so it hands over leadership: check the firewall and cluster.advertise",
 	AlarmSick:       "this node is much slower than another leader would be, so it hands over leadership: see altmail cluster status",
 	AlarmDiverged:   "this node's state differs from the majority's and will be replaced",
 	AlarmNoMajority: "no majority of the nodes has the same state; changes are refused: run altmail check on each node",

@@ -165,8 +165,5 @@ func TestTrimmedEntryIsNeverSent(t *testing.T) {
 		if l.g.trans.prepareAppend(raft.ServerAddress(f.g.self), req) == nil {
 			t.Error("the leader sends the stand-in")
 		}
-		if _, err := f.g.admitAppend(req); err == nil {
-			t.Error("a follower takes the stand-in from a leader of version 0.1.0")
-		}
 	})
 }

@@ -25,8 +25,7 @@ const (
 	retryMost  = 500 * time.Millisecond
 )
 
-// offerRetryMost bounds the pause before an offer is sent again. Each offer takes a new connection, and
-// makes a member of version 0.1.0 repeat a failed fetch.
+// offerRetryMost bounds the pause before an offer is sent again. Each offer takes a new connection.
 const offerRetryMost = time.Second
 
 // reach tracks which members answer this leader's heartbeats.

@@ -122,7 +122,7 @@ type GroupReport struct {
 	First    uint64          `json:"first"` // oldest entry in the log
 	Last     uint64          `json:"last"`
 	Complete bool            `json:"complete"`
-	// Alarm and AlarmCode are the text and code of the replica's problem. Version 0.1.0 sends no code.
+	// Alarm and AlarmCode are the text and code of the replica's problem.
 	Alarm     string         `json:"alarm,omitempty"`
 	AlarmCode condition.Code `json:"alarm_code,omitempty"`
 	// Fetched is how many bytes have arrived of a state that is being copied.

@@ -33,14 +33,12 @@ type NodeReport struct {
 	Process string `json:"process,omitempty"`
 	// Conditions are those of the node outside its groups.
 	Conditions []condition.Condition `json:"conditions,omitempty"`
-	// Usage is nil in a report of version 0.1.0.
+	// Usage is nil if the node has no Gauges.
 	Usage *Usage `json:"usage,omitempty"`
 	// Copies describes what the node is still copying from the others.
 	Copies Copies `json:"copies,omitzero"`
-	// Degraded and Warnings repeat the texts of the problems and warnings among Conditions. Version
-	// 0.1.0 sends and reads only these.
+	// Degraded repeats the texts of the problems among Conditions. A leader hands no group to such a node.
 	Degraded []string `json:"degraded,omitempty"`
-	Warnings []string `json:"warnings,omitempty"`
 	Public   Public   `json:"public,omitzero"`
 	// Settings describes the settings that the node applies.
 	Settings Settings `json:"settings,omitzero"`
@@ -132,7 +130,6 @@ func (m *Manager) Report() NodeReport {
 		r.Conditions = append(r.Conditions, m.Conditions()...)
 	}
 	r.Degraded = condition.ListTexts(r.Conditions, condition.Problem)
-	r.Warnings = condition.ListTexts(r.Conditions, condition.Warning)
 	return r
 }
 

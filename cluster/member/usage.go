@@ -106,8 +106,7 @@ func (r *rateMeter) measureRate(now time.Time, count uint64) uint64 {
 	return uint64(float64(count-first.bytes) / now.Sub(first.at).Seconds())
 }
 
-// FetchStateSize asks a node about how many bytes a copy of its states of some groups has. A node of
-// version 0.1.0 refuses that.
+// FetchStateSize asks a node about how many bytes a copy of its states of some groups has.
 func (m *Manager) FetchStateSize(ctx context.Context, from cluster.NodeID, groups []cluster.GroupID) (size uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 	defer cancel()

@@ -127,14 +127,7 @@ func (c *accountSetCmd) setFolders(e *env, a adminClient) (*adminpb.Account, err
 	if c.Training != nil {
 		r.TrainingOff = new(!*c.Training)
 	}
-	account, err := a.SetFolders(e.ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	if r.GetTrainingOff() && account.Folders != nil && !account.Folders.TrainingOff { // version 0.1.0 ignores the field
-		return nil, exit.Errorf(exit.Failed, "the running node is too old for --no-training; finish the upgrade: systemctl restart altmail")
-	}
-	return account, nil
+	return a.SetFolders(e.ctx, r)
 }
 
 func (c *accountSetCmd) setUndeleteTime(e *env, a adminClient) (*adminpb.Account, error) {

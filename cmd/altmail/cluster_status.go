@@ -93,10 +93,9 @@ func (c *clusterStatusCmd) Run(e *env) error {
 	return nil
 }
 
-// printStatus prints the status for people. A node of version 0.1.0 sends no summaries and no codes.
+// printStatus prints the status for people.
 func printStatus(e *env, r *adminpb.ClusterStatusResponse, verbose bool) error {
-	fmt.Fprintf(e.stdout, "%s\n\n",
-		cmp.Or(r.Service.GetText(), "This node runs version 0.1.0, which does not say whether mail is served."))
+	fmt.Fprintf(e.stdout, "%s\n\n", r.Service.GetText())
 	if err := printNodes(e, r); err != nil {
 		return err
 	}
@@ -132,13 +131,7 @@ func formatConditions(r *adminpb.ClusterStatusResponse) (lines []string) {
 		}
 		lines = append(lines, fmt.Sprintf("%s%s [%s]", mark, c.Text, c.Code))
 	}
-	if len(lines) > 0 {
-		return lines
-	}
-	for _, text := range slices.Concat(r.Problems, r.Warnings) {
-		lines = append(lines, "! "+text)
-	}
-	return append(lines, r.Notes...)
+	return lines
 }
 
 func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
@@ -160,10 +153,7 @@ func printNodes(e *env, r *adminpb.ClusterStatusResponse) error {
 		} else if n.Standby {
 			state = "standby"
 		}
-		clients := "unknown"
-		if n.Usage != nil {
-			clients = fmt.Sprint(n.Usage.Clients)
-		}
+		clients := fmt.Sprint(n.Usage.GetClients())
 		rows = append(rows, []string{name, n.Address, state, formatDisk(n.Usage), clients, n.Version})
 	}
 	header := []string{"NODE", "ADDRESS", "STATE", "DISK FREE", "CLIENTS", "VERSION"}

@@ -52,7 +52,7 @@ func TestStatusScreen(t *testing.T) {
 					{Part: "bodies", DoneBytes: 1 << 30, TotalBytes: 4 << 30, BytesPerSecond: 1 << 20, SecondsLeft: 3072},
 				},
 			},
-			{Id: "b", Name: "n2", Address: "b:1", Version: "0.1.0", Reachable: true, Complete: true},
+			{Id: "b", Name: "n2", Address: "b:1", Version: "0.3.0", Reachable: true, Complete: true},
 			{Id: "c", Name: "n3", Address: "c:1"},
 		},
 		Groups:     []*adminpb.GroupStatus{{Replicas: []*adminpb.ReplicaStatus{{Node: "c", Voter: true}}}},
@@ -62,7 +62,7 @@ func TestStatusScreen(t *testing.T) {
 
 NODE  ADDRESS  STATE    DISK FREE      CLIENTS  VERSION
 n1*   a:1      filling  20 GiB (25 %)  7        0.2.0
-n2    b:1      up       unknown        unknown  0.1.0
+n2    b:1      up       unknown        0        0.3.0
 n3    c:1      DOWN     -              -        -
 
 Copying:      state to n1: 1.0 MiB, 0 B/s, time left unknown
@@ -82,13 +82,5 @@ wait [y]
 	got := strings.Join(strings.Fields(renderStatus(t, r, true)), " ")
 	if !strings.Contains(got, "n3 c 0 0 -") || !strings.Contains(got, "n3 voter - ?") {
 		t.Errorf("a dead node has figures: %s", got)
-	}
-}
-
-// During an upgrade, the command may be newer than the running node.
-func TestStatusOfFirstRelease(t *testing.T) {
-	got := renderStatus(t, &adminpb.ClusterStatusResponse{Problems: []string{"a"}, Warnings: []string{"b"}, Notes: []string{"c"}}, false)
-	if !strings.HasSuffix(got, "unknown\n\n! a\n! b\nc\n") {
-		t.Error(got)
 	}
 }

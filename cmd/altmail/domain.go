@@ -94,7 +94,7 @@ func (c *domainListCmd) Run(e *env, a adminClient) error {
 	for _, d := range r.Domains {
 		rows = append(rows, []string{
 			d.Name, fmt.Sprint(d.Addresses), cmp.Or(d.Postmaster, "-"), cmp.Or(d.Abuse, "-"), cmp.Or(d.CatchAll, "-"),
-			cmp.Or(d.Location, "here"), // version 0.1.0 sends none
+			d.Location,
 		})
 	}
 	return printTable(e.stdout, []string{"DOMAIN", "ADDRESSES", "POSTMASTER", "ABUSE", "CATCH-ALL", "LOCATION"}, rows)

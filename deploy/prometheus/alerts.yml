@@ -30,14 +30,6 @@ groups:
         annotations:
           summary: "A replica on {{ $labels.instance }} needs attention"
           description: "Run: altmail cluster status"
-      - alert: AltmailClusterProblems
-        # This covers the nodes of version 0.1.0, which report no codes.
-        expr: max by (job) (altmail_cluster_problems unless on (job, instance) altmail_cluster_conditions) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The cluster reports problems or warnings"
-          description: "Run: altmail cluster status"
       - alert: AltmailCondition
         expr: max by (job, code, node) (altmail_cluster_conditions{severity!="note"}) > 0
         for: 5m

@@ -27,16 +27,9 @@ tests:
       - {series: 'altmail_cluster_conditions{job="altmail",instance="a",code="disk_full",severity="problem",node="n3"}', values: 1x6}
       - {series: 'altmail_cluster_conditions{job="altmail",instance="b",code="disk_full",severity="problem",node="n3"}', values: 1x6}
       - {series: 'altmail_cluster_conditions{job="altmail",instance="a",code="contact_local",severity="note"}', values: 1x6}
-      - {series: 'altmail_cluster_problems{job="altmail",instance="a"}', values: 1x6}
-      - {series: 'altmail_cluster_problems{job="old",instance="c"}', values: 1x6}
     alert_rule_test:
       - alertname: AltmailCondition
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: altmail, code: disk_full, node: n3}
             exp_annotations: {summary: The cluster reports disk_full for n3, description: "Run: altmail cluster status"}
-      - alertname: AltmailClusterProblems
-        eval_time: 6m
-        exp_alerts:
-          - exp_labels: {severity: warning, job: old}
-            exp_annotations: {summary: The cluster reports problems or warnings, description: "Run: altmail cluster status"}

@@ -42,16 +42,6 @@ func listReported(name string, report member.NodeReport) (out []condition.Condit
 		c.Text = name + ": " + c.Text
 		out = append(out, c)
 	}
-	if len(out) > 0 {
-		return out
-	}
-	// Version 0.1.0 sends only texts.
-	for _, text := range report.Degraded {
-		out = append(out, uncodedProblem.New("", "%s: %s", name, text))
-	}
-	for _, text := range report.Warnings {
-		out = append(out, uncodedWarning.New("", "%s: %s", name, text))
-	}
 	return out
 }
 
@@ -62,7 +52,7 @@ func listAlarms(name string, report member.NodeReport) (out []condition.Conditio
 		if g.Alarm == "" {
 			continue
 		}
-		c := condition.Condition{Code: cmp.Or(g.AlarmCode, uncodedProblem.Code), Severity: condition.Problem, Text: g.Alarm}
+		c := condition.Condition{Code: g.AlarmCode, Severity: condition.Problem, Text: g.Alarm}
 		if groups[c] == nil {
 			out = append(out, c)
 		}

@@ -58,7 +58,7 @@ func (v *clusterView) examineGroup(
 			continue
 		}
 		c.writing++
-		if report.Alarm != "" || hasCondition(conditions, n.Name, uncodedProblem, session.PortsClosed) {
+		if report.Alarm != "" || hasCondition(conditions, n.Name, session.PortsClosed) {
 			c.doubtful++
 			census[i].Works = false
 		}

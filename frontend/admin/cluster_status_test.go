@@ -53,7 +53,6 @@ func buildReport(name, word string, leads bool) member.NodeReport {
 	kinds := map[string]condition.Kind{"full": condition.DiskFull, "low": condition.DiskNearlyFull, "closed": session.PortsClosed}
 	if kind, ok := kinds[word]; ok {
 		report.Conditions = []condition.Condition{kind.New("", "text")}
-		report.Degraded = []string{"text"}
 	}
 	for g := range cluster.GroupID(3) {
 		r := member.GroupReport{Group: g, ServerID: name, Term: 1, Commit: 100_000, Applied: 99_990, Complete: true, Leads: leads}
@@ -69,9 +68,6 @@ func buildReport(name, word string, leads bool) member.NodeReport {
 			r.Leads = false
 		case "leads-two":
 			r.Leads = g < 2
-		case "old":
-			report.Degraded = []string{"problem"}
-			report.Warnings = []string{"warning"}
 		case "judge":
 			report.Sick = fitness.Findings{{3}: "a sync of its disk takes 250 ms"}
 		case "one-way":
@@ -103,7 +99,6 @@ func TestFirstLine(t *testing.T) {
 		{"up up behind", "yes", 0, ""},
 		{"up up full", "yes", 0, ""},
 		{"up up alarm", "yes", 0, ""},
-		{"up up old", "yes", 0, ""},
 		{"up up closed", "yes", 0, ""},
 		{"up up leaving", "yes", 0, ""},
 		{"up up one-way", "yes", 0, ""},
@@ -114,7 +109,7 @@ func TestFirstLine(t *testing.T) {
 		{"up down", "no", 0, "only 1 of 2 voters"},
 		{"up down down copy copy", "no", 0, "only 1 of 3 voters. If the others run"},
 		{"up full down", "no", 0, "disks are full"},
-		{"up old old", "no", 0, "too few voters work"},
+		{"up closed closed", "no", 0, "too few voters work"},
 		{"up alarm down", "no", 0, "too few voters work"},
 		{"alarm up up", "no", 0, "the leader refuses changes"},
 		{"follower up up", "no", 0, "no leader"},
@@ -129,7 +124,7 @@ func TestFirstLine(t *testing.T) {
 			t.Errorf("%s: HasMajority is not %v", c.nodes, want)
 		}
 	}
-	for nodes, want := range map[string]string{"up old old": "yes", "alarm up up": "yes", "closed closed down": "no"} {
+	for nodes, want := range map[string]string{"up closed closed": "yes", "alarm up up": "yes", "closed closed down": "no"} {
 		v := buildView(nodes)
 		if got := v.judgeService(v.listConditions(), func(cluster.GroupID) bool { return true }); got.Served != want {
 			t.Errorf("%s, with groups that commit: %v", nodes, got)
@@ -150,7 +145,6 @@ func TestConditionsOfNodes(t *testing.T) {
 		"up behind":           {"replica_behind n1 groups 0 to 2: node n1 is 100000 entries behind;"},
 		"up alarm":            {"data_copied n1 n1, groups 0 to 2: text"},
 		"up full":             {"disk_full n1 n1: text"},
-		"up old":              {"uncoded_problem n1 n1: problem", "uncoded_warning n1 n1: warning"},
 	} {
 		var got []string
 		for _, c := range buildView(nodes).listConditions() {

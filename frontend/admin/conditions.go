@@ -121,16 +121,4 @@ var (
 		Meaning:  "Only one of the nodes that answer holds all mail.",
 		Remedy:   "Start the other nodes, and run `altmail backup pull`.",
 	})
-	uncodedProblem = condition.Define(condition.Kind{
-		Code:     "uncoded_problem",
-		Severity: condition.Problem,
-		Meaning:  "A node of version 0.1.0 reports a problem. That version has no codes.",
-		Remedy:   "Follow the text in `altmail cluster status`.",
-	})
-	uncodedWarning = condition.Define(condition.Kind{
-		Code:     "uncoded_warning",
-		Severity: condition.Warning,
-		Meaning:  "A node of version 0.1.0 reports a warning.",
-		Remedy:   "Follow the text in `altmail cluster status`.",
-	})
 )

@@ -52,7 +52,7 @@ func (s *Service) clearStaleLocation(ctx context.Context, domain string) error {
 }
 
 // SetLocation says where the mail of a domain is delivered. It returns mailstore.ErrNoAddress for an
-// unknown domain, and mailstore.ErrNotPermitted for a customer's, or during an upgrade from 0.1.0.
+// unknown domain, and mailstore.ErrNotPermitted for a customer's.
 func (s *Service) SetLocation(ctx context.Context, name string, location lookup.Location) (notes []string, err error) {
 	domain, err := CleanName(name)
 	if err != nil {
@@ -78,16 +78,8 @@ func (s *Service) storeLocation(ctx context.Context, domain string, location loo
 				"%s belongs to a customer, so its MX records decide where it is", domain)
 		}
 		settings.Location = location
-		return s.checkLevel(location)
-	})
-}
-
-// checkLevel refuses a location that a node of version 0.1.0 would ignore.
-func (s *Service) checkLevel(location lookup.Location) error {
-	if location == lookup.Here {
 		return nil
-	}
-	return s.Lookup.RequireLevel2("a domain that is elsewhere or partly here")
+	})
 }
 
 // AttachRelay calls storeRoute, which gives a destination a relay. If the destination is a domain of the
@@ -99,9 +91,6 @@ func (s *Service) AttachRelay(ctx context.Context, destination string, storeRout
 	}
 	if !isHere {
 		return nil, storeRoute()
-	}
-	if err := s.checkLevel(lookup.Partly); err != nil {
-		return nil, err
 	}
 	if err := storeRoute(); err != nil {
 		return nil, err

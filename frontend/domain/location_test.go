@@ -10,7 +10,6 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/storetest"
 )
 
 func TestMovingDomainCausesNoWarning(t *testing.T) {
@@ -44,19 +43,6 @@ func TestOperatorCannotLocateCustomersDomain(t *testing.T) {
 	testkit.Must(w.AttachRelay(ctx, "firm.example", func() error { return nil }))
 	if location, err := w.Lookup.LocateDomain("firm.example"); err != nil || location != lookup.Here {
 		t.Errorf("the domain is %v, %v", location, err)
-	}
-}
-
-func TestLocationWaitsForLevel2(t *testing.T) {
-	store := storetest.NewWith(t, storetest.Options{Level: 1})
-	store.AddAccount("eva@firm.example", "secret")
-	s := &Service{Lookup: store.Lookup, Commit: store.Commit}
-	if _, err := s.SetLocation(t.Context(), "firm.example", lookup.Elsewhere); !errors.Is(err, mailstore.ErrNotPermitted) {
-		t.Errorf("SetLocation: %v", err)
-	}
-	_, err := s.AttachRelay(t.Context(), "firm.example", func() error { return errors.New("the route was stored") })
-	if !errors.Is(err, mailstore.ErrNotPermitted) {
-		t.Errorf("AttachRelay: %v", err)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 // RecordTraining names the account's record that holds its Training. It is not a part of
-// FolderSettings, from which version 0.1.0 would drop it. Frozen.
+// FolderSettings, from which version 0.1.0 would have dropped it. Frozen.
 const RecordTraining = "training"
 
 // Training is a user's choice about the training of the junk filter. The JSON is frozen.

@@ -19,15 +19,13 @@ const (
 	// maxSealedAddress, a reference has 198 characters, and Stripe takes 200.
 	addressBlock     = 36
 	maxSealedAddress = 3 * addressBlock
-	// sealedAddressLevel is the feature level from which every node can read a reference with an address.
-	sealedAddressLevel = 2
 )
 
 // DerivePaymentReference returns the text by which a payment names an account: its id, and its sealed
-// main address, which outlasts a restore that loses the account. If the address is too long, or a node
-// runs version 0.1.0, a keyed hash of the id takes its place. Nobody can forge either form.
+// main address, which outlasts a restore that loses the account. If the address is too long, a keyed
+// hash of the id takes its place, as in all references of version 0.1.0. Nobody can forge either form.
 func (r *Reader) DerivePaymentReference(id mailstore.AccountID, address string) (string, error) {
-	if len(address) > maxSealedAddress || r.cfg.Directory.Level() < sealedAddressLevel {
+	if len(address) > maxSealedAddress {
 		return r.deriveShortReference(id)
 	}
 	padded := make([]byte, (len(address)+addressBlock-1)/addressBlock*addressBlock)

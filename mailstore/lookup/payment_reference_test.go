@@ -10,7 +10,7 @@ import (
 )
 
 func TestPaymentReference(t *testing.T) {
-	current, former := storetest.New(t).Lookup, storetest.NewWith(t, storetest.Options{Level: 1}).Lookup
+	current := storetest.New(t).Lookup
 	takenByStripe := regexp.MustCompile(`^[A-Za-z0-9_-]{1,200}$`)
 	for length, want := range map[int]int{1: 102, 24: 102, 25: 150, 96: 198, 97: 48} {
 		address := strings.Repeat("a", length) + "@example.org"
@@ -31,9 +31,6 @@ func TestPaymentReference(t *testing.T) {
 		if id, _, err := current.ResolvePaymentReference("1" + reference[1:]); id != 0 || err != nil {
 			t.Errorf("a forged reference resolves to %v, error %v", id, err)
 		}
-	}
-	if reference, err := former.DerivePaymentReference(7, "anna@example.org"); err != nil || len(reference) != 48 {
-		t.Errorf("version 0.1.0 cannot read the reference %q, error %v", reference, err)
 	}
 }
 

@@ -121,32 +121,3 @@ func TestRandomFaults(t *testing.T) {
 	t.Logf("%d updates", w.readSerial()-serial)
 	w.deliverMail()
 }
-
-// TestPreviousVersion has a node of 0.1.0 as the leader, as a dead host and as a member.
-func TestPreviousVersion(t *testing.T) {
-	if *previous == "" {
-		t.Skip("it needs -previous")
-	}
-	w := newWorldOf(t, knot, *previous)
-	start := func(n *lab.Node, bin string) {
-		w.Bin = bin
-		testkit.NoError(t, w.Serve(w.ctx, n))
-		w.Bin = program
-		testkit.NoError(t, w.WaitHealthy(w.ctx, w.Nodes[0], 3))
-	}
-	for _, n := range w.Nodes[:2] {
-		testkit.NoError(t, n.Terminate())
-		start(n, program)
-	}
-	old := w.Nodes[2]
-	w.runCommand(0, "cluster", "transfer", w.Nodes[0].Name)
-	w.startUpdates()
-	w.runCommand(0, "cluster", "transfer", old.Name)
-	w.awaitCondition("dns_leader_outdated", true)
-	w.deliverMail()
-	testkit.NoError(t, old.Kill())
-	w.awaitNodes(w.primary, w.Nodes[:2]...)
-	w.awaitCondition("dns_leader_outdated", false)
-	start(old, *previous)
-	w.awaitNodes(w.primary, w.Nodes...)
-}

@@ -39,9 +39,8 @@ const (
 )
 
 var (
-	seed     = flag.Uint64("seed", 1, "seed of the random faults")
-	previous = flag.String("previous", "", "path of altmail 0.1.0, for TestPreviousVersion")
-	program  string
+	seed    = flag.Uint64("seed", 1, "seed of the random faults")
+	program string
 )
 
 func TestMain(m *testing.M) {
@@ -76,11 +75,6 @@ func listAddresses(n *lab.Node) []string {
 
 // newWorld starts the nodes, 20 ms apart, but no name server. The secondary is the other program.
 func newWorld(t *testing.T, primary string) *world {
-	return newWorldOf(t, primary, program)
-}
-
-// newWorldOf is newWorld with nodes that run the altmail program at bin.
-func newWorldOf(t *testing.T, primary, bin string) *world {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 	t.Cleanup(cancel)
@@ -95,7 +89,7 @@ func newWorldOf(t *testing.T, primary, bin string) *world {
 		"[acme]\ndirectory = 'https://127.0.0.1:1/'\n[web]\nplain = ['127.0.0.1:80']\n"+
 		"[outbound]\nresolver = '%s:53'\nallow_private = true\n", provider, w.resolver.Addr)
 	w.Cluster, err = lab.Launch{
-		Bin:        bin,
+		Bin:        program,
 		Dir:        t.TempDir(),
 		Nodes:      3,
 		MailGroups: 1,

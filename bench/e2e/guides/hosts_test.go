@@ -18,7 +18,7 @@ func TestThreeHosts(t *testing.T) {
 	l.check("backup", installPackage)
 	// The omitted sections need an editor, a relay or further accounts.
 	operations := readGuide(t, "docs/operations.md").omitSections("The unlock key as a systemd credential", "Set up by hand").
-		omitSections("Remove the new settings", "Install the old package", "Keep what 0.1.0 did") // these need an older version
+		omitSections("Install the old package") // it needs an older version
 	sending := readGuide(t, "docs/sending.md").omitSections("Use a smarthost or routes", "Shared sender addresses")
 	var runbook guide
 	for _, page := range []string{"backup", "failures", "keys", "logs", "plans"} {

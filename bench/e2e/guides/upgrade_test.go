@@ -119,7 +119,10 @@ func TestUpgradeFromRelease(t *testing.T) {
 	stopClients() // the filter would take their random text for spam
 	u.clients.verifyMail()
 
-	l.play(u.guide.section(t, "Add the spam filter"))
+	for _, node := range nodes {
+		l.check(node, "apt install -y rspamd redis-server")
+	}
+	l.run("node1", "altmail filter setup")
 	for _, node := range nodes {
 		u.awaitFiltering(node)
 	}

@@ -134,10 +134,10 @@ func (n *Node) hearsMajority() bool {
 	})
 }
 
-// isPeerAbsent reports whether a call failed because the other node is down, behind or too old for it.
+// isPeerAbsent reports whether a call failed because the other node is down or behind.
 func isPeerAbsent(err error) bool {
 	absences := []error{
-		transport.ErrNotSent, transport.ErrUnknown, transport.ErrNoMethod,
+		transport.ErrNotSent, transport.ErrUnknown,
 		cluster.ErrUnavailable, cluster.ErrStopped, context.DeadlineExceeded, context.Canceled,
 	}
 	return slices.ContainsFunc(absences, func(absence error) bool { return errors.Is(err, absence) })

@@ -7,9 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
-	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/frontend/domain/failover"
 	"altmail.se/altmail/frontend/domain/publish"
 	"altmail.se/altmail/frontend/session"
@@ -18,11 +16,10 @@ import (
 // createPublisher creates the part that updates DNS.
 func (n *Node) createPublisher() error {
 	watcher := failover.NewWatcher(failover.Config{
-		Peers:       n.port,
-		ErrNoMethod: transport.ErrNoMethod,
-		Others:      n.listOtherNodes,
-		IsServing:   n.hasOpenPorts,
-		Probe:       n.newPortProbe(),
+		Peers:     n.port,
+		Others:    n.listOtherNodes,
+		IsServing: n.hasOpenPorts,
+		Probe:     n.newPortProbe(),
 	})
 	n.publisher = publish.New(publish.Config{
 		Domains:         n.domains,
@@ -32,7 +29,6 @@ func (n *Node) createPublisher() error {
 		Others:          n.listOtherNodes,
 		Incarnation:     func() string { return n.local.Identity().Cluster },
 		Leads:           n.leadsDirectory,
-		Leader:          n.findDirectoryLeader,
 		Now:             n.clusterTime,
 		CertificateKeys: n.acme.DescribeKeys,
 		Dial:            n.dialAddress,
@@ -46,19 +42,6 @@ func (n *Node) createPublisher() error {
 func (n *Node) hasOpenPorts() bool {
 	isClosed := func(c condition.Condition) bool { return c.Code == session.PortsClosed.Code }
 	return n.ctx.Err() == nil && !slices.ContainsFunc(n.ports.ListWarnings(), isClosed)
-}
-
-// findDirectoryLeader returns the id of the directory's leader, or "".
-func (n *Node) findDirectoryLeader() string {
-	g, ok := n.node.Group(cluster.Directory)
-	if !ok {
-		return ""
-	}
-	leader, ok := g.Leader()
-	if !ok {
-		return ""
-	}
-	return leader.String()
 }
 
 // newPortProbe returns a function that connects to another node as a mail client would, or nil if

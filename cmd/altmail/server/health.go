@@ -75,7 +75,6 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.imports.ListConditions(),
 		n.brake.ListNodeWarnings(),
 		n.upkeep.ListWarnings(),
-		n.publisher.ListNodeWarnings(),
 		n.provision.Notifier.ListNodeWarnings(),
 		n.billing.ListNodeWarnings(),
 	)

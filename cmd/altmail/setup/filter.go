@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
 	"time"
 
@@ -48,26 +47,10 @@ func (s *Setup) RunFilter(ctx context.Context, file *config.Config) (_ *FilterRe
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkUpgradeFinished(ctx); err != nil {
-		return nil, err
-	}
 	if err := s.connectFilter(ctx, current.Junk); err != nil {
 		return nil, err
 	}
 	return &FilterResult{Node: file.Name, Warnings: s.result.Warnings}, nil
-}
-
-// checkUpgradeFinished returns an error while a node may have version 0.1.0, whose package has no filter.
-func (s *Setup) checkUpgradeFinished(ctx context.Context) error {
-	status, err := s.admin.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
-	if err != nil {
-		return err
-	}
-	if slices.ContainsFunc(status.Groups, func(g *adminpb.GroupStatus) bool { return g.Level >= 2 }) {
-		return nil
-	}
-	return exit.Errorf(exit.NotAllowed,
-		"the spam filter is not available until all servers have been upgraded to version 0.2.0 (feature level 2)")
 }
 
 // prepareFilter is the step of Run for the spam filter. Only a new cluster gets one, because the

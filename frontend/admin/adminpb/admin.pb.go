@@ -702,7 +702,7 @@ type NodeStatus struct {
 	Complete      bool                   `protobuf:"varint,8,opt,name=complete,proto3" json:"complete,omitempty"`              // holds every body of every group it is in
 	Version       string                 `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	Level         uint32                 `protobuf:"varint,20,opt,name=level,proto3" json:"level,omitempty"` // newest feature level that the node supports
-	Usage         *NodeUsage             `protobuf:"bytes,30,opt,name=usage,proto3" json:"usage,omitempty"`  // absent if the node does not answer, or runs version 0.1.0
+	Usage         *NodeUsage             `protobuf:"bytes,30,opt,name=usage,proto3" json:"usage,omitempty"`  // absent if the node does not answer
 	Copies        []*CopyProgress        `protobuf:"bytes,31,rep,name=copies,proto3" json:"copies,omitempty"`
 	Site          string                 `protobuf:"bytes,32,opt,name=site,proto3" json:"site,omitempty"`        // empty if the node names none
 	Standby       bool                   `protobuf:"varint,33,opt,name=standby,proto3" json:"standby,omitempty"` // it is in every group, and none needs its vote
@@ -8735,7 +8735,7 @@ type BeginImportRequest struct {
 	// no UIDs of one, and leave the progress of an import alone. They are audited as backup restore.
 	Restore bool `protobuf:"varint,4,opt,name=restore,proto3" json:"restore,omitempty"`
 	// account_id, if set, makes the call fail unless the address belongs to the account with this id.
-	// An address can pass to another account between two calls. Version 0.1.0 ignores the field.
+	// An address can pass to another account between two calls.
 	AccountId     string `protobuf:"bytes,5,opt,name=account_id,json=accountId,proto3" json:"account_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

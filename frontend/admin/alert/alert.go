@@ -72,7 +72,7 @@ type line struct {
 
 	Code condition.Code `json:"code,omitempty"` // empty in a line of version 0.1.0
 	Node string         `json:"node,omitempty"`
-	Form string         `json:"form,omitempty"` // see findForm
+	Form string         `json:"form,omitempty"` // only version 0.2.0 sets and reads it
 	// More counts the further conditions in Text. An open line is mailed again if it grows.
 	More int `json:"more,omitempty"`
 }
@@ -166,7 +166,7 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 	if !m.isSender(status) || now.Before(m.retry) {
 		return nil
 	}
-	if err := m.settleFormerRecord(ctx, now, contact, status, former); err != nil {
+	if err := m.settleFormerRecord(ctx, now, contact, former); err != nil {
 		return err
 	}
 	if known.Outbox == nil && m.advance(&known, now, status, lines) {

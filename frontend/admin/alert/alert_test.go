@@ -87,8 +87,6 @@ func (w *world) makeCondition(text string) condition.Condition {
 		return condition.Unreadable.New("backup", "unreadable")
 	case !isOfNode:
 		return condition.Condition{Code: "of_cluster", Subject: text, Text: text}
-	case slices.Contains(w.status.Uncoded, node):
-		return condition.Condition{Code: "uncoded", Node: node, Text: text}
 	}
 	return condition.Condition{Code: "of_node", Node: node, Text: text}
 }
@@ -207,11 +205,11 @@ func TestNewStatus(t *testing.T) {
 		stuck       bool
 	}{{true, 1, false}, {false, 1, true}, {true, 0, true}} {
 		s := NewStatus(&adminpb.ClusterStatusResponse{
-			Nodes:      []*adminpb.NodeStatus{{Name: "old", Reachable: true, Leads: x.leads}, {Reachable: true, Usage: &adminpb.NodeUsage{}}, {}},
+			Nodes:      []*adminpb.NodeStatus{{Reachable: true, Leads: x.leads}, {Reachable: true}, {}},
 			Groups:     []*adminpb.GroupStatus{{HasMajority: x.hasMajority, Replicas: []*adminpb.ReplicaStatus{{Voter: true}}}},
 			Conditions: []*adminpb.Condition{{Severity: "problem"}, {Severity: "warning"}, {Severity: "note"}},
 		})
-		if s.Stuck != x.stuck || len(s.Conditions) != 2 || !slices.Equal(s.Uncoded, []string{"old"}) {
+		if s.Stuck != x.stuck || len(s.Conditions) != 2 {
 			t.Errorf("%+v: %+v", x, s)
 		}
 	}
@@ -237,28 +235,6 @@ func (w *world) expectBody(texts ...string) {
 	}
 }
 
-func TestPeerWithoutCodes(t *testing.T) {
-	w := newWorld(t)
-	w.status.Uncoded = []string{"n1"}
-	w.pass(time.Minute, "n1: 5 wait")
-	w.pass(20*time.Second, "n1: 6 wait", "n1: brief")
-	w.pass(time.Minute, "n1: 7 wait")
-	w.expect("Problem: n1: 5 wait")
-	for range 2 {
-		w.pass(time.Minute, "n1: 8 wait", "n1: more")
-		w.pass(time.Minute, "n1: more")
-	}
-	w.expect("Problem")
-	w.expectBody("[uncoded]:\nn1: 8 wait\nn1: more\n")
-
-	w.status.Uncoded = nil
-	w.pass(time.Minute, "n1: more")
-	w.expect("Problem: n1: more")
-	w.expectBody("[of_node]", "REPLACED")
-	w.pass(time.Minute)
-	w.expect("Resolved: n1: more")
-}
-
 // storeFormerRecord stores a record of version 0.1.0 with an open line and a mail that is not queued.
 func (w *world) storeFormerRecord() {
 	const record = `{"contact":"op@example.org","lines":{"8535ef8b4ffcc1fc6ab9999c":{"text":"a 1","began":60,"begins":1}},` +
@@ -277,16 +253,12 @@ func (w *world) expectFormerLines(want int) {
 func TestUpgradeWithOpenLine(t *testing.T) {
 	w := newWorld(t)
 	w.storeFormerRecord()
-	w.status.Uncoded = []string{"n2"}
 	for w.leader = range 2 {
 		w.pass(2*forgetAfter, "a 2")
 		w.restart()
 	}
 	w.expect("left", "Problem: a 2")
 	w.expectBody("REPLACED", "a 1")
-	w.expectFormerLines(1) // n2 may lead again
-	w.status.Uncoded = nil
-	w.pass(time.Minute, "a 2")
 	w.expectFormerLines(0)
 	w.pass(time.Minute)
 	w.expect("Resolved: a 2")

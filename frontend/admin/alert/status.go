@@ -19,7 +19,6 @@ type Status struct {
 	Self       string
 	Leader     string                // of the directory, or empty
 	Up, Down   []string              // names of nodes
-	Uncoded    []string              // those of Up that run version 0.1.0
 	Copying    []string              // those of Up that copy mail, and need no help with it
 	Conditions []condition.Condition // without notes
 	Stuck      bool                  // the directory cannot commit
@@ -52,9 +51,6 @@ func NewStatus(r *adminpb.ClusterStatusResponse) Status {
 			continue
 		}
 		s.Up = append(s.Up, n.Name)
-		if n.Usage == nil {
-			s.Uncoded = append(s.Uncoded, n.Name)
-		}
 		if isCopyOnTrack(n, len(r.Groups)) {
 			s.Copying = append(s.Copying, n.Name)
 		}
@@ -127,7 +123,7 @@ func (s Status) indexLines() map[string]line {
 		case !exists && len(lines) >= maxLines:
 			continue
 		case !exists:
-			l = line{Code: c.Code, Node: c.Node, Form: s.findForm(c.Node), Text: cleanLine(c.Text)}
+			l = line{Code: c.Code, Node: c.Node, Text: cleanLine(c.Text)}
 		case l.More < maxMore:
 			l.Text += "\n" + cleanLine(c.Text)
 			l.More++

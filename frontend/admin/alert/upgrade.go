@@ -1,17 +1,14 @@
 package alert
 
-// This file holds what the Mailer needs after an upgrade from version 0.1.0, and beside its nodes.
+// This file reads the record of version 0.1.0, which a backup of that version brings back.
 //
-// That version identifies a line by its text, and would mail the end of every line that has another key.
-// So each version has a record of its own. The open lines of the former record are inherited, and end in
+// That version identifies a line by its text. The open lines of its record are inherited, and end in
 // the mail that reports the present conditions with their codes.
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -39,12 +36,12 @@ func (s *state) inheritLines(former state, contact string) {
 }
 
 // settleFormerRecord queues the mail that a leader of version 0.1.0 has left in its outbox. It empties
-// the former record once all nodes have codes and the stored state has inherited its lines.
-func (m *Mailer) settleFormerRecord(ctx context.Context, now time.Time, contact string, status Status, former state) error {
+// the former record once the stored state has inherited its lines.
+func (m *Mailer) settleFormerRecord(ctx context.Context, now time.Time, contact string, former state) error {
 	if former.Outbox != nil {
 		return m.flush(ctx, now, formerRecordName, contact, former.Outbox)
 	}
-	if former.Contact == "" || len(status.Uncoded)+len(status.Down) > 0 {
+	if former.Contact == "" {
 		return nil
 	}
 	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
@@ -57,25 +54,8 @@ func (m *Mailer) settleFormerRecord(ctx context.Context, now time.Time, contact 
 	return commit.SetRecord(ctx, m.Commit, formerRecordName, state{})
 }
 
-// findForm returns how a node reports its conditions, or "" if it does not answer. The values are stored.
-func (s Status) findForm(node string) string {
-	switch {
-	case slices.Contains(s.Uncoded, node):
-		return "texts"
-	case slices.Contains(s.Up, node):
-		return "codes"
-	}
-	return ""
-}
-
 // mayContinue reports whether a line that has left the status may go on under another key, because
-// the leader or the line's node has changed its version.
+// it is inherited.
 func (s Status) mayContinue(l line) bool {
-	if l.Code == "" {
-		return len(s.Conditions) > 0
-	}
-	if l.Form == "" || l.Form == s.findForm(l.Node) {
-		return false
-	}
-	return slices.ContainsFunc(s.Conditions, func(c condition.Condition) bool { return c.Node == l.Node })
+	return l.Code == "" && len(s.Conditions) > 0
 }

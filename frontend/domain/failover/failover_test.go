@@ -3,7 +3,6 @@ package failover
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"maps"
 	"math/rand/v2"
@@ -122,8 +121,8 @@ func TestAnyHealthKeepsAMajority(t *testing.T) {
 
 // faults describes the simulated network. The zero value has none.
 type faults struct {
-	silent, closed, outdated []int
-	blocks                   func(from, to int) bool // probes
+	silent, closed []int
+	blocks         func(from, to int) bool // probes
 }
 
 // simulation runs the watchers of all nodes on a simulated clock.
@@ -153,9 +152,6 @@ func (p peer) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method, _ .
 	if slices.Contains(f.silent, p.self) || slices.Contains(f.silent, int(to[0])) {
 		<-ctx.Done()
 		return nil, ctx.Err()
-	}
-	if slices.Contains(f.outdated, int(to[0])) {
-		return nil, errors.ErrUnsupported
 	}
 	return p.watchers[to[0]].serveView(ctx, p.Self(), nil)
 }
@@ -193,11 +189,10 @@ func startSimulation(t *testing.T, c Cluster, published map[string]bool) *simula
 		p := peer{s, i}
 		isServing := func() bool { return !slices.Contains(s.readFaults().closed, i) }
 		s.watchers = append(s.watchers, NewWatcher(Config{
-			Peers:       p,
-			ErrNoMethod: errors.ErrUnsupported,
-			Others:      p.listOthers,
-			IsServing:   isServing,
-			Probe:       p.probePort,
+			Peers:     p,
+			Others:    p.listOthers,
+			IsServing: isServing,
+			Probe:     p.probePort,
 		}))
 	}
 	var running sync.WaitGroup
@@ -261,12 +256,10 @@ func simulateSizes(t *testing.T, test func(*simulation)) {
 
 func TestLeaveAndReturn(t *testing.T) {
 	for name, f := range map[string]faults{
-		"silent":          {silent: []int{1}},
-		"closed":          {closed: []int{1}},
-		"blocked":         {blocks: blockNode1},
-		"old and closed":  {closed: []int{1}, outdated: []int{1}},
-		"beside old node": {silent: []int{1}, outdated: []int{2}},
-		"behind NAT":      {silent: []int{1}, blocks: func(_, _ int) bool { return true }},
+		"silent":     {silent: []int{1}},
+		"closed":     {closed: []int{1}},
+		"blocked":    {blocks: blockNode1},
+		"behind NAT": {silent: []int{1}, blocks: func(_, _ int) bool { return true }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulateSizes(t, func(s *simulation) {
@@ -291,7 +284,6 @@ func TestFaultsThatRemoveNobody(t *testing.T) {
 		"two nodes share a NAT":  {blocks: func(from, to int) bool { return from+to == 1 }},
 		"one witness":            {blocks: func(from, to int) bool { return from != 0 || to == 1 }},
 		"no node hears another":  {silent: []int{0, 1, 2, 3, 4}},
-		"an old node":            {outdated: []int{1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulateSizes(t, func(s *simulation) {

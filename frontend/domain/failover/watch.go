@@ -3,7 +3,6 @@ package failover
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"maps"
 	"net/netip"
 	"sync"
@@ -24,8 +23,6 @@ const (
 // Config connects a Watcher to its node.
 type Config struct {
 	Peers cluster.Peers
-	// ErrNoMethod is the error of Peers for a node that answers, but does not know a method.
-	ErrNoMethod error
 	// Others returns the other members.
 	Others func() []cluster.NodeID
 	// IsServing reports whether this node's mail ports are open.
@@ -59,9 +56,8 @@ type observation struct {
 
 // Report is what a Watcher knows. Callers must not change its maps.
 type Report struct {
-	Health   map[string]Health   // by node id
-	Reached  map[netip.Addr]bool // the addresses that the probe of some node reaches
-	Outdated map[string]bool     // the nodes whose version has no Watcher
+	Health  map[string]Health   // by node id
+	Reached map[netip.Addr]bool // the addresses that the probe of some node reaches
 }
 
 // NewWatcher returns a Watcher, and registers it with cfg.Peers.
@@ -95,7 +91,7 @@ func (w *Watcher) serveView(context.Context, cluster.NodeID, []byte) ([]byte, er
 // Observe asks the other nodes for their views, probes their mail ports and updates the report.
 func (w *Watcher) Observe(ctx context.Context, c Cluster) {
 	self := w.cfg.Peers.Self().String()
-	views, outdated := w.collectViews(ctx)
+	views := w.collectViews(ctx)
 	own := view{Serving: map[string]bool{self: w.cfg.IsServing()}}
 	var targets []netip.Addr
 	for id, v := range views {
@@ -112,7 +108,7 @@ func (w *Watcher) Observe(ctx context.Context, c Cluster) {
 
 	next := observation{at: time.Now(), own: own}
 	next.history = w.readLast().history.addViews(next.at, c, views)
-	next.report = Report{Health: next.history.health, Reached: map[netip.Addr]bool{}, Outdated: outdated}
+	next.report = Report{Health: next.history.health, Reached: map[netip.Addr]bool{}}
 	for _, v := range views {
 		for addr, isReached := range v.Probes {
 			if isReached {
@@ -125,9 +121,8 @@ func (w *Watcher) Observe(ctx context.Context, c Cluster) {
 	w.last = next
 }
 
-// collectViews returns the view of each other node that answers. A node of version 0.1.0 has none.
-// It counts as serving, so only the probes show that it has closed its ports.
-func (w *Watcher) collectViews(ctx context.Context) (views map[string]view, outdated map[string]bool) {
+// collectViews returns the view of each other node that answers.
+func (w *Watcher) collectViews(ctx context.Context) map[string]view {
 	others := w.cfg.Others()
 	replies := make([]view, len(others))
 	errs := make([]error, len(others))
@@ -137,18 +132,13 @@ func (w *Watcher) collectViews(ctx context.Context) (views map[string]view, outd
 	}
 	calls.Wait()
 
-	views = map[string]view{}
-	outdated = map[string]bool{}
+	views := map[string]view{}
 	for i, node := range others {
-		id := node.String()
 		if errs[i] == nil {
-			views[id] = replies[i]
-		} else if errors.Is(errs[i], w.cfg.ErrNoMethod) {
-			views[id] = view{Serving: map[string]bool{id: true}}
-			outdated[id] = true
+			views[node.String()] = replies[i]
 		}
 	}
-	return views, outdated
+	return views
 }
 
 func (w *Watcher) fetchView(ctx context.Context, node cluster.NodeID) (v view, err error) {

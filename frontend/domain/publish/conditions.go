@@ -28,12 +28,6 @@ var (
 		Meaning:  "A stolen node had the key for DNS updates.",
 		Remedy:   "Replace it at the primary, then run `altmail domain updates enable --key-file FILE`.",
 	})
-	leaderOutdated = condition.Define(condition.Kind{
-		Code:     "dns_leader_outdated",
-		Severity: condition.Warning,
-		Meaning:  "The directory's leader runs a version that does not update DNS.",
-		Remedy:   "Upgrade it, or use `altmail cluster transfer`.",
-	})
 	addressesUnknown = condition.Define(condition.Kind{
 		Code:     "dns_addresses_unknown",
 		Severity: condition.Warning,

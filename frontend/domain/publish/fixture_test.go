@@ -182,7 +182,6 @@ func newWorld(t *testing.T) *world {
 		Log:             slog.New(slog.DiscardHandler),
 		Incarnation:     func() string { return w.incarnation },
 		Leads:           func() bool { return !w.isDeposed },
-		Leader:          func() string { return "1" },
 		Now:             func() time.Time { return w.now },
 		CertificateKeys: func(context.Context) (domain.Certificates, error) { return w.certificates, nil },
 		Peers:           w,

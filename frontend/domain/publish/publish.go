@@ -59,8 +59,6 @@ type Config struct {
 	Incarnation func() string
 	// Leads reports whether this node leads the directory.
 	Leads func() bool
-	// Leader returns the id of the directory's leader, or "".
-	Leader func() string
 	// Now returns the cluster's time, which is comparable between nodes.
 	Now func() time.Time
 	// CertificateKeys returns the keys for TLSA records.

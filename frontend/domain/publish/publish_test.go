@@ -46,8 +46,6 @@ func TestAddresses(t *testing.T) {
 	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("2", "4", "9")
 	w.expectConditions()
-	w.report.Outdated = map[string]bool{"1": true}
-	w.expectConditions("dns_leader_outdated")
 }
 
 func TestLastIPv4AddressStays(t *testing.T) {

@@ -49,7 +49,7 @@ func (p *Publisher) ReadStatus(ctx context.Context) (Status, error) {
 		Primary:    st.Primary.String(),
 		KeyName:    strings.TrimSuffix(st.Key.Name, "."),
 		IsPaused:   !p.isActive(st),
-		Conditions: append(p.ListConditions(), p.ListNodeWarnings()...),
+		Conditions: p.ListConditions(),
 	}
 	if st.NoTLSA {
 		delete(st.Zones, partTLSA)
@@ -68,17 +68,6 @@ func (p *Publisher) ReadStatus(ctx context.Context) (Status, error) {
 	}
 	slices.SortFunc(out.Nodes, func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
-}
-
-// ListNodeWarnings returns a warning if the directory's leader cannot update DNS. It belongs in this
-// node's report, because such a leader knows no other way to put it into the alerts.
-func (p *Publisher) ListNodeWarnings() []condition.Condition {
-	outdated := p.cfg.Observer.ReadReport().Outdated
-	if len(outdated) == 0 || !outdated[p.cfg.Leader()] {
-		return nil
-	}
-	return []condition.Condition{leaderOutdated.New("",
-		"DNS is not updated, because the directory's leader runs an older version; upgrade it, or use altmail cluster transfer")}
 }
 
 // ListConditions returns the lines of cluster status. It reads this node's state.

@@ -170,10 +170,6 @@ func (s *Service) ProposeRecoveryAddress(ctx context.Context, u *User, text stri
 }
 
 func (s *Service) checkMayPropose(u *User) error {
-	// Version 0.1.0 would drop the address from the record at the next login.
-	if err := s.Lookup.RequireLevel2("a recovery address"); err != nil {
-		return err
-	}
 	if u.Login.Lock != nil {
 		return mailstore.NewError(mailstore.ErrNotPermitted,
 			"the mail is locked, so only the password or the recovery code can open it")

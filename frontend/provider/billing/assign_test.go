@@ -1,7 +1,6 @@
 package billing_test
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,7 +8,6 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/stripe/stripetest"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -95,18 +93,6 @@ func TestRefundWithoutChargeID(t *testing.T) {
 	s.post(fmt.Appendf(nil, `{"id":"evt_1","type":"charge.refunded","created":%d,"data":{"object":{
 		"customer":null,"payment_intent":"pi_cs_1","amount":9,"amount_refunded":9}}}`, s.Now().Unix()))
 	s.wantMail(s.root, 1, "pi_cs_1", "altmail billing refund cs_1 "+b.address)
-}
-
-// Version 0.1.0 would forget a refund when it books the account's next event.
-func TestRefundWaitsForLevel2(t *testing.T) {
-	s := newShopAtLevel(t, 1)
-	b := s.signUp()
-	s.post(b.prepay(s.Now(), "small", "cs_1"))
-	if _, err := s.RefundPayment(s.ctx, "cs_1", b.address); !errors.Is(err, mailstore.ErrNotPermitted) {
-		t.Fatalf("a refund at level 1: %v", err)
-	}
-	s.store.RaiseLevel(2)
-	testkit.Must(s.RefundPayment(s.ctx, "cs_1", b.address))
 }
 
 // The refund of an upgrade takes back no day, so the command must take back the plan.

@@ -166,10 +166,6 @@ func (s *Service) UndoRefund(ctx context.Context, id, address string) error {
 
 // changePayment commits an edit of one of an account's payments.
 func (s *Service) changePayment(ctx context.Context, id, address string, edit func(*provision.Booking, *ledger.Payment)) error {
-	// Version 0.1.0 would drop the mark of the refund at the account's next event.
-	if err := s.Lookup.RequireLevel2("the refund of a payment"); err != nil {
-		return err
-	}
 	return s.Directory.WithAccount(ctx, address, func(ctx context.Context, account mailstore.AccountID) error {
 		_, err := s.Terms.ChangeLedger(ctx, account, func(b *provision.Booking) error {
 			p := b.FindPayment(id)

@@ -50,12 +50,9 @@ type shop struct {
 	accounts    int
 }
 
-func newShop(t *testing.T) *shop { return newShopAtLevel(t, 0) }
-
-// newShopAtLevel returns a shop at a feature level. 0 means the newest.
-func newShopAtLevel(t *testing.T, level uint32) *shop {
+func newShop(t *testing.T) *shop {
 	t.Parallel()
-	store := storetest.NewWith(t, storetest.Options{GiveUp: 20 * time.Millisecond, Level: level})
+	store := storetest.NewWith(t, storetest.Options{GiveUp: 20 * time.Millisecond})
 	s := &shop{T: t, ctx: t.Context(), store: store, policy: provision.Policy{
 		SignUp:      true,
 		Reservation: 365 * day,

@@ -138,15 +138,6 @@ func TestAccountIsLockedMeanwhile(t *testing.T) {
 	}
 }
 
-func TestImportWaitsForTheUpgrade(t *testing.T) {
-	w := newWorldWith(t, storetest.Options{Level: 1})
-	if err := w.StartImport(t.Context(), w.id, request); !errors.Is(err, mailstore.ErrNotPermitted) {
-		t.Errorf("at level 1: %v", err)
-	}
-	w.store.RaiseLevel(2)
-	w.runImport(0, 0, 0)
-}
-
 func TestNewPasswordEndsOnlyTheUsersImport(t *testing.T) {
 	w := newWorld(t)
 	w.start()

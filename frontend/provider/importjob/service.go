@@ -105,10 +105,6 @@ func hashName(name string) string {
 
 // checkStart returns an error if a new import could not work.
 func (s Service) checkStart(ctx context.Context, a *lookup.Account) error {
-	// A leader of version 0.1.0 would neither run the import nor erase its password.
-	if err := s.Lookup.RequireLevel2("an import"); err != nil {
-		return err
-	}
 	if err := a.Sync(ctx); err != nil {
 		return err
 	}

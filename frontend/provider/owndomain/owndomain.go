@@ -41,9 +41,6 @@ func (s Service) AddClaim(ctx context.Context, id mailstore.AccountID, name stri
 	if err != nil {
 		return "", err
 	}
-	if err := s.Lookup.RequireLevel2("an own domain"); err != nil {
-		return "", err
-	}
 	now := s.Settings.FindWaitStart()
 	return name, s.changeClaims(ctx, id, func(claims lookup.DomainClaims) error {
 		if _, ok := claims[name]; !ok {
@@ -78,8 +75,7 @@ func (s Service) checkClaimant(ctx context.Context, id mailstore.AccountID, coun
 	return nil
 }
 
-// ReadLimit returns how many domains an account may add, as this node knows it. A plan has none
-// before feature level 2.
+// ReadLimit returns how many domains an account may add, as this node knows it.
 func (s Service) ReadLimit(ctx context.Context, id mailstore.AccountID) (int, error) {
 	a, err := s.Lookup.Open(ctx, id)
 	if err != nil {

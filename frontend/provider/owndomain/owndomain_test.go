@@ -16,11 +16,9 @@ import (
 	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/provider/provision"
-	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/storetest"
 )
 
 const day = 24 * time.Hour
@@ -409,24 +407,6 @@ func TestPlanAndNonPayment(t *testing.T) {
 	s.Is(s.addAddress(s.Anna, "eva"), mailstore.ErrReadOnly)
 	s.publishZone(otherMX, s.Anna)
 	s.expectCheck(s.Anna, Elsewhere)
-}
-
-// No plan can have own domains yet, so a refusal that blames the plan would mislead.
-func TestClaimWaitsForTheUpgrade(t *testing.T) {
-	store := storetest.NewWith(t, storetest.Options{Level: 1})
-	service := Service{Rules: provision.New(provisiontest.NewConfig(store))}
-	_, err := service.AddClaim(t.Context(), store.AddAccount("anna@example.org", "secret"), firm)
-	if err == nil || !strings.Contains(err.Error(), "0.2.0") {
-		t.Fatalf("error %v", err)
-	}
-}
-
-func TestPlanWaitsForTheUpgrade(t *testing.T) {
-	rules := provision.New(provisiontest.NewConfig(storetest.NewWith(t, storetest.Options{Level: 1})))
-	_, err := rules.Plans.SetPlan(t.Context(), "plus", func(p *lookup.Plan) { p.Domains = 1 })
-	if err == nil || !strings.Contains(err.Error(), "0.2.0") {
-		t.Fatalf("error %v", err)
-	}
 }
 
 func TestAdoption(t *testing.T) {

@@ -301,8 +301,7 @@ func (s *Addresses) isOthersLogin(c addressRequest) (bool, error) {
 		return false, err
 	}
 	provider := s.Domains.DescribeProvider().Domain
-	// Version 0.1.0 gives no domain precedence.
-	if provider == "" || s.Lookup.RequireLevel2("a name in two domains") != nil {
+	if provider == "" {
 		return true, nil
 	}
 	if c.by != asOperator {

@@ -98,9 +98,6 @@ func (s *Addresses) resolveMembers(ctx context.Context, accounts []string) ([]ma
 
 // checkGroupName returns the key of an address if its form and its domain allow a group.
 func (s *Addresses) checkGroupName(ctx context.Context, addr string) (key string, err error) {
-	if err := s.Lookup.RequireLevel2("a group address"); err != nil {
-		return "", err
-	}
 	key, _, err = s.Lookup.HashAddress(addr)
 	if err != nil {
 		return "", mailstore.NewNameError(addr, err)

@@ -7,12 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/provider/provision"
-	"altmail.se/altmail/frontend/provider/provision/provisiontest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/storetest"
 )
 
 const crew = "crew@example.org"
@@ -89,11 +86,6 @@ func TestRefusedGroups(t *testing.T) {
 	}
 	s.Is(s.Addresses.SetGroup(s.ctx, "all@example.org", []string{crew}, nil), mailstore.ErrNoAddress)
 	s.Is(s.Addresses.SetGroup(s.ctx, crew, slices.Repeat([]string{anna}, lookup.MaxGroupMembers+1), nil), mailstore.ErrLimit)
-
-	old := storetest.NewWith(t, storetest.Options{Level: 1})
-	old.AddAccount(anna, "secret")
-	rules := provision.New(provisiontest.NewConfig(old))
-	s.Is(rules.Addresses.SetGroup(s.ctx, crew, []string{anna}, nil), mailstore.ErrNotPermitted)
 }
 
 func TestAliasBecomesGroupWithoutGap(t *testing.T) {

@@ -90,7 +90,7 @@ func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan
 				"there are at most %d plans, each with at most %d aliases and an undelete time of at most 365d",
 				maxPlans, MaxAliases)
 		}
-		if err := s.checkDomainLimit(p.Domains); err != nil {
+		if err := checkDomainLimit(p.Domains); err != nil {
 			return err
 		}
 		if err := checkSale(plans, name); err != nil {
@@ -115,15 +115,12 @@ func (s *Plans) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan
 // MaxDomains is the most domains that users can be allowed to add.
 const MaxDomains = 20
 
-// checkDomainLimit checks a plan's number of own domains, which version 0.1.0 would drop.
-func (s *Plans) checkDomainLimit(limit int) error {
-	if limit == 0 {
-		return nil
-	}
+// checkDomainLimit checks a plan's number of own domains.
+func checkDomainLimit(limit int) error {
 	if limit > MaxDomains {
 		return mailstore.NewError(mailstore.ErrTooBig, "a plan has at most %d own domains", MaxDomains)
 	}
-	return s.Lookup.RequireLevel2("a plan with own domains")
+	return nil
 }
 
 // applyPlanToAll calls ApplyPlan for the accounts that lack the values of the named plan.

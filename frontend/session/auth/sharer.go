@@ -121,7 +121,7 @@ type Sharer struct {
 }
 
 // NewSharer starts to take the passwords of other nodes. SendPasswords is to run as a job. isAbsent
-// recognizes the errors of calls to a node that is down, behind or of version 0.1.0.
+// recognizes the errors of calls to a node that is down or behind.
 func (a *Authenticator) NewSharer(peers cluster.Peers, others func() []cluster.NodeID, isAbsent func(error) bool) *Sharer {
 	s := &Sharer{table: a.verified, peers: peers, others: others, isAbsent: isAbsent, process: rand.Uint64()}
 	peers.Handle(cluster.MethodLogins, s.receivePasswords)

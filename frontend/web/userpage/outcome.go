@@ -107,12 +107,6 @@ func (q *request) openOutcome(text string) (o outcome, err error) {
 
 // redirectToOutcome answers an action that has an outcome.
 func (q *request) redirectToOutcome() {
-	// The next request may reach version 0.1.0, which would not show the outcome.
-	if q.Provision.Lookup.RequireLevel2("a redirect to an outcome") != nil {
-		q.r.PostForm = nil
-		q.renderOutcome()
-		return
-	}
 	sealed, err := q.sealOutcome()
 	if err != nil {
 		q.renderFailure(err)

@@ -100,13 +100,3 @@ func TestNoFormCallsUselessChangeSaved(t *testing.T) {
 	b.post("recovery", "recovery", spare, "password", password).want(422, "is held")
 	wantWarning(b.post("totp/apps-only", "on", "on", "password", password), "No mail program")
 }
-
-func TestPageBesideFormerVersion(t *testing.T) {
-	b := newSiteAtLevel(t, 1).logIn(anna)
-	b.addApp("phone", "imap")
-	if b.target != Path+"apps/add" {
-		t.Errorf("version 0.1.0 could not show %s", b.target)
-	}
-	b.proposeAddress(spare).want(422, "have been upgraded")
-	b.addRule("subject", "news", "folder", "News").want(200, "is added")
-}

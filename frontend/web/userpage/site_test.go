@@ -60,11 +60,9 @@ type noPeers struct{ cluster.Peers }
 
 func (noPeers) Handle(cluster.Method, cluster.Handler) {}
 
-func newSite(t *testing.T) *site { return newSiteAtLevel(t, 2) }
-
-func newSiteAtLevel(t *testing.T, level uint32) *site {
+func newSite(t *testing.T) *site {
 	t.Parallel()
-	s, log := &site{T: t, Stack: storetest.NewWith(t, storetest.Options{Level: level, GiveUp: 20 * time.Millisecond})}, slog.New(slog.NewTextHandler(t.Output(), nil))
+	s, log := &site{T: t, Stack: storetest.NewWith(t, storetest.Options{GiveUp: 20 * time.Millisecond})}, slog.New(slog.NewTextHandler(t.Output(), nil))
 	s.provider.Name = "example.org"
 	s.AddAccount(anna, password)
 	s.AddAccount(bo, password)
@@ -159,7 +157,7 @@ func (b *browser) send(method, target string, form url.Values) *browser {
 	b.target = target
 	b.status, b.path, b.body = w.Code, r.URL.Path, w.Body.String()
 	if strings.HasPrefix(w.Header().Get("Content-Type"), "text/html") {
-		if method == http.MethodPost && w.Code == http.StatusOK && b.Lookup.RequireLevel2("") == nil {
+		if method == http.MethodPost && w.Code == http.StatusOK {
 			b.Errorf("%s does not redirect, so a reload would repeat it", target)
 		}
 		if n := len(b.body) + len(testkit.Must(files.ReadFile("style.css"))); n > 30_000 {
