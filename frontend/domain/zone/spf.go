@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	wire "github.com/miekg/dns"
+	"blitiri.com.ar/go/spf"
 )
 
 // judgeSPF returns what is wrong with a name's SPF records, and a record that repairs it
@@ -38,7 +38,7 @@ func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, 
 			repaired = want.Value
 		}
 		return fault.Error(), repaired, false
-	case forStrangers == '+':
+	case forStrangers == spf.Pass:
 		return "SPF lets everybody send (+all)", repaired, false
 	case len(missing) > 0:
 		return "SPF does not allow our address " + strings.Join(absent, ", "), repaired, v.cluster.Relayed
@@ -114,7 +114,7 @@ func (v *view) listTermAddresses(text string) []netip.Addr {
 func (v *view) findRefusedAddresses(name, text string, addrs []netip.Addr) (refused []string, fault error) {
 	for _, addr := range addrs {
 		result, err := v.evaluateSPF(name, text, addr)
-		if result == '+' {
+		if result == spf.Pass {
 			v.inUse = v.inUse || name == v.zone.Domain
 			continue
 		}
@@ -126,23 +126,17 @@ func (v *view) findRefusedAddresses(name, text string, addrs []netip.Addr) (refu
 	return refused, fault
 }
 
-// evaluateSPF returns the qualifier that a name's SPF record gives to an address.
-func (v *view) evaluateSPF(name, text string, addr netip.Addr) (byte, error) {
-	e := &evaluation{view: v, addr: addr, top: name}
-	return e.evaluate(name, text)
-}
-
 // term is a mechanism or modifier of SPF (RFC 7208 section 12).
 type term struct {
+	text         string
 	qualifier    byte
 	name, domain string
 	network      netip.Prefix
-	bits4, bits6 int
 }
 
 // parseTerm reads one term in lower case. A modifier other than redirect gets no name.
 func parseTerm(text string) (term, error) {
-	t := term{qualifier: '+', bits4: 32, bits6: 128}
+	t := term{text: text, qualifier: '+'}
 	i := strings.IndexAny(text, "=:/")
 	isModifier := i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z'
 	if isModifier {
@@ -171,10 +165,7 @@ func (t *term) parseMechanism(text string) bool {
 	case "ip4", "ip6":
 		return !has6 && t.parseNetwork(bits4, has4) // one slash precedes the length in both families
 	case "a", "mx":
-		var valid4, valid6 bool
-		t.bits4, valid4 = parsePrefixLength(bits4, has4, 32)
-		t.bits6, valid6 = parsePrefixLength(bits6, has6, 128)
-		return valid4 && valid6
+		return (!has4 || isPrefixLength(bits4, 32)) && (!has6 || isPrefixLength(bits6, 128))
 	case "include", "exists":
 		return strings.ContainsAny(t.domain, ".%")
 	case "all", "ptr":
@@ -205,70 +196,9 @@ func (t *term) parseNetwork(bits string, hasBits bool) bool {
 	return true
 }
 
-// parsePrefixLength reads an optional length, for which longest is the limit and the default.
-func parsePrefixLength(text string, isGiven bool, longest int) (bits int, valid bool) {
-	if !isGiven {
-		return longest, true
-	}
+func isPrefixLength(text string, longest int) bool {
 	bits, err := strconv.Atoi(text)
-	return bits, err == nil && bits <= longest
-}
-
-// evaluation is check_host (RFC 7208 section 4) for one address. Unlike a receiver, it asks
-// the zone's own servers, and trusts the provider's record, which has its own check. Terms
-// with macros, exists and ptr count as lookups and match nothing.
-type evaluation struct {
-	*view
-	top     string // the name whose record is checked
-	addr    netip.Addr
-	lookups int
-	voids   int // lookups without an answer
-}
-
-// These are the limits of RFC 7208 section 4.6.4.
-const (
-	maxLookups    = 10
-	maxVoids      = 2
-	maxExchangers = 10
-)
-
-// These errors mean that a record exceeds one of those limits.
-var (
-	errLookups = errors.New(
-		"SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
-	errVoids = errors.New(
-		"SPF refers to more than 2 names without an address before it allows ours, so receivers ignore it")
-)
-
-func (e *evaluation) fetch(name string, kind uint16) []wire.RR {
-	if _, ok := wire.IsDomainName(name); !ok || isWithin(name, e.zone.Domain) {
-		records, _ := e.resolve(name, kind)
-		return records
-	}
-	r := e.askResolver(question{name, kind})
-	if r.err != nil {
-		e.err = r.err
-		return nil
-	}
-	return slices.DeleteFunc(slices.Clone(r.Answer), func(rr wire.RR) bool { return rr.Header().Rrtype != kind })
-}
-
-// evaluate returns the qualifier of the first term that matches.
-func (e *evaluation) evaluate(name, text string) (byte, error) {
-	terms, err := parseSPF(name, text)
-	if err != nil {
-		return 0, err
-	}
-	for _, t := range terms {
-		result, err := e.evaluateTerm(name, t)
-		if err != nil {
-			return 0, err
-		}
-		if result != noMatch {
-			return result, nil
-		}
-	}
-	return '?', nil
+	return err == nil && bits <= longest
 }
 
 // parseSPF returns the terms of a name's SPF record in the order of evaluation: the mechanisms,
@@ -291,89 +221,4 @@ func parseSPF(name, text string) ([]term, error) {
 		}
 	}
 	return append(mechanisms, redirect...), nil
-}
-
-// noMatch is the result of a term that leaves the decision to the next one.
-const noMatch byte = 0
-
-// evaluateTerm returns the qualifier that a term of a name's record gives to the address, or noMatch.
-func (e *evaluation) evaluateTerm(name string, t term) (byte, error) {
-	if t.name == "all" || t.network.Contains(e.addr) {
-		return t.qualifier, nil
-	}
-	if t.network.IsValid() {
-		return noMatch, nil
-	}
-
-	// All other terms cost a lookup.
-	e.lookups++
-	if e.lookups > maxLookups {
-		return 0, errLookups
-	}
-	domain := plainName(t.domain)
-	if domain == "" {
-		domain = name
-	}
-	if strings.Contains(domain, "%") { // a macro matches nothing
-		return noMatch, nil
-	}
-	switch t.name {
-	case "redirect":
-		return e.include(domain)
-	case "include":
-		result, err := e.include(domain)
-		if err != nil {
-			return 0, err
-		}
-		if result == '+' {
-			return t.qualifier, nil
-		}
-		return noMatch, nil
-	case "a", "mx":
-		if e.addr.IsValid() && e.matchHosts(t, domain) {
-			return t.qualifier, nil
-		}
-	}
-	if e.voids > maxVoids {
-		return 0, errVoids
-	}
-	return noMatch, nil
-}
-
-func (e *evaluation) include(domain string) (byte, error) {
-	if c := e.cluster; c.Provider != "" && domain == c.spfName() && e.top != domain {
-		if e.addr.IsValid() {
-			return '+', nil
-		}
-		return '~', nil
-	}
-	found := selectTexts(e.fetch(domain, wire.TypeTXT), "v=spf1")
-	if len(found) != 1 {
-		return 0, fmt.Errorf("SPF refers to %s, which has %d SPF records", domain, len(found))
-	}
-	return e.evaluate(domain, formatValue(found[0]))
-}
-
-func (e *evaluation) matchHosts(t term, domain string) bool {
-	hosts := []string{domain}
-	bits := t.bits4
-	kind := wire.StringToType[addressType(e.addr)]
-	if t.name == "mx" {
-		hosts = listValues(e.fetch(domain, wire.TypeMX))
-	}
-	if len(hosts) == 0 || (t.name == "a" && len(e.fetch(domain, kind)) == 0) {
-		e.voids++
-	}
-	if e.addr.Is6() {
-		bits = t.bits6
-	}
-	for _, value := range hosts[:min(len(hosts), maxExchangers)] {
-		host, _ := splitTarget(value)
-		for _, text := range listValues(e.fetch(host, kind)) {
-			if a, err := netip.ParseAddr(text); err == nil && netip.PrefixFrom(a, bits).Contains(e.addr) {
-				return true
-			}
-		}
-	}
-	return false
 }
