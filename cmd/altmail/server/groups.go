@@ -11,8 +11,8 @@ import (
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/skipped"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // createGroups creates the host of the replicated groups. It starts none of them.

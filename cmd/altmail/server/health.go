@@ -14,11 +14,11 @@ import (
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/pace"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // moreSpace names the lasting remedies for a disk that fills up.

@@ -6,10 +6,10 @@ import (
 
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/search"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // maintenance has the parts that look after the node's disk in the background.

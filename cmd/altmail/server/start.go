@@ -9,10 +9,10 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/transport"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/token"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Start runs everything: the cluster port first, then the groups, then the services.

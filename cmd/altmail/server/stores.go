@@ -14,14 +14,14 @@ import (
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/states"
-	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // stores has the parts that keep data on the node's disk.

@@ -8,13 +8,13 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/provider/export"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // MailRead is the result of ReadMail.

@@ -15,7 +15,6 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/provider/access"
 	"altmail.se/altmail/mailstore"
@@ -24,6 +23,7 @@ import (
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // RestoreOptions controls Restore.

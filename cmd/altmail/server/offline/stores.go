@@ -19,7 +19,6 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -29,6 +28,7 @@ import (
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // stores are the stores of a node that does not run. Its lock is held.

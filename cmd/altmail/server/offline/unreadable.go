@@ -7,13 +7,13 @@ import (
 	"maps"
 	"strings"
 
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Unreadable lists the accounts with mail that the keys in the directory do not open, by address,

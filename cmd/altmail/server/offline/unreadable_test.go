@@ -8,12 +8,12 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
+	"altmail.se/altmail/mailstore/states"
 	"altmail.se/altmail/mailstore/storetest"
 )
 

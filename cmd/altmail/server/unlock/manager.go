@@ -13,7 +13,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -22,6 +21,7 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/escrow"
 	"altmail.se/altmail/mailstore/rekey"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // Manager moves the unlock key of a running node between a file and the other members.

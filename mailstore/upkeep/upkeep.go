@@ -17,13 +17,13 @@ import (
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Runner maintains the stores of a running node. All exported fields are required.

@@ -14,8 +14,8 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // TestArrived: a group without a state yet is not taken for an empty one.

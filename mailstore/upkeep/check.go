@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Check answers the admin API's questions about this node's stores.
