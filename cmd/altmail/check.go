@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/cmd/altmail/server/offline"
+	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -119,5 +120,9 @@ func checkOffline(e *env, cfg *config.Config, read bool) (*adminpb.CheckResponse
 		return nil, err
 	}
 	defer d.Close()
-	return offline.Check(e.ctx, cfg, d.Ring, d.Local.Identity().Groups, read)
+	report, err := offline.Check(e.ctx, cfg, d.Ring, d.Local.Identity().Groups, read)
+	if err != nil {
+		return nil, err
+	}
+	return admin.DescribeCheck(report), nil
 }

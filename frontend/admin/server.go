@@ -37,6 +37,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/rekey"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // Probe is one check of /readyz. It returns nil when healthy.
@@ -65,8 +66,8 @@ type Config struct {
 	Publisher *publish.Publisher
 	// Pseudonym returns the name of an address in the mail log.
 	Pseudonym func(address string) string
-	// Check checks this node's stores, and repairs them if asked.
-	Check func(ctx context.Context, r *adminpb.CheckRequest) (*adminpb.CheckResponse, error)
+	// Upkeep checks this node's stores, and repairs them if asked.
+	Upkeep *upkeep.Runner
 	// KeySource changes where this node's unlock key comes from.
 	KeySource func(ctx context.Context, r *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
 	// Routes holds the routes of outgoing mail.
@@ -313,12 +314,4 @@ func (s *Server) Stats(ctx context.Context, _ *adminpb.StatsRequest) (*adminpb.S
 	}
 	sort.Slice(out.Stats, func(i, j int) bool { return out.Stats[i].Name < out.Stats[j].Name })
 	return out, nil
-}
-
-// Check answers with what the consistency check found.
-func (s *Server) Check(ctx context.Context, r *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
-	if r.Erased && (r.Bodies || r.Repair) {
-		return nil, invalidError("erased cannot be combined with bodies or repair")
-	}
-	return s.c.Check(ctx, r)
 }

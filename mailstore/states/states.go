@@ -1,5 +1,4 @@
-// Package states holds the state machines of the groups on one node, whether it runs
-// or not, and checks them against its bodies and its search index.
+// Package states holds the state machines of the groups on one node, whether it runs or not.
 package states
 
 import (
@@ -161,4 +160,35 @@ func (s *Set) CheckArrived() error {
 		}
 	}
 	return nil
+}
+
+// ListMail returns the machines of the open mail groups.
+func (s *Set) ListMail() map[cluster.GroupID]*state.Mail {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return maps.Clone(s.mail)
+}
+
+// ListMailGroups returns the open mail groups in ascending order.
+func (s *Set) ListMailGroups() []cluster.GroupID { return slices.Sorted(maps.Keys(s.ListMail())) }
+
+// ListReady returns the mail groups that take accounts.
+func (s *Set) ListReady() ([]cluster.GroupID, error) {
+	r := s.Directory().Read()
+	groups, err := r.Groups()
+	return groups, errors.Join(err, r.Close())
+}
+
+// CountMessages returns the number of messages in a mail group. It reads one row per account.
+func (s *Set) CountMessages(g cluster.GroupID) (messages uint64, err error) {
+	m, ok := s.Mail(g)
+	if !ok {
+		return 0, nil
+	}
+	r := m.Read()
+	err = r.Accounts(func(row *state.AccountRow) error {
+		messages += row.UsedMessages
+		return nil
+	})
+	return messages, errors.Join(err, r.Close())
 }

@@ -5,22 +5,28 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/mailstore/states"
 )
 
-// Check answers the admin API's questions about this node's stores.
-func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
-	if req.Erased {
-		dead, err := r.ListDead(ctx, true)
-		if err != nil {
-			return nil, err
-		}
-		problems, err := r.States.CheckRows(ctx)
-		return &adminpb.CheckResponse{Dead: dead, Problems: problems}, err
+// CheckErased reports how long deleted data has been on this node's disk, and checks the rows.
+func (r *Runner) CheckErased(ctx context.Context) (*Report, error) {
+	dead, err := r.ListDead(ctx, true)
+	if err != nil {
+		return nil, err
 	}
+	problems, err := checkRows(ctx, r.States)
+	return &Report{Dead: dead, Problems: problems}, err
+}
+
+// CheckOptions choose the slow parts of Runner.Check.
+type CheckOptions struct {
+	Read   bool // read every body and the whole search index
+	Repair bool // first scrub all groups, and wait for the repairs
+}
+
+// Check checks this node's stores against each other.
+func (r *Runner) Check(ctx context.Context, o CheckOptions) (*Report, error) {
 	var repaired []string
-	if req.Repair {
+	if o.Repair {
 		var err error
 		repaired, err = r.scrubAll(ctx)
 		if err != nil {
@@ -33,14 +39,14 @@ func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb
 	if err := r.States.CheckArrived(); err != nil {
 		return nil, err
 	}
-	out, err := r.States.Check(ctx, &states.BodyCheck{Bodies: r.Bodies, Live: r.States, Read: req.Bodies, Wait: true})
+	out, err := CheckStates(ctx, r.States, &BodyCheck{Bodies: r.Bodies, Live: r.States, Read: o.Read, Wait: true})
 	if err != nil {
 		return nil, err
 	}
-	if err := r.States.CountOffloaded(r.Ring, out); err != nil {
+	if err := CountOffloaded(r.States, r.Ring, out); err != nil {
 		return nil, err
 	}
-	if err := r.States.CheckIndex(ctx, r.Search, r.Ring, r.Mail, req.Bodies, out); err != nil {
+	if err := CheckIndex(ctx, r.States, r.Search, r.Ring, r.Mail, o.Read, out); err != nil {
 		return nil, err
 	}
 	out.Repaired = repaired

@@ -28,4 +28,10 @@ var (
 		Meaning:  "The table of messages and `store.cache` need most of a node's memory.",
 		Remedy:   "Add memory, lower `store.cache`, or run `altmail bucket attach`.",
 	})
+	groupsFull = condition.Define(condition.Kind{
+		Code:     "groups_full",
+		Severity: condition.Warning,
+		Meaning:  "Every mail group has as many messages as one should hold.",
+		Remedy:   "Run `altmail cluster add-group`.",
+	})
 )

@@ -13,7 +13,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/states"
 )
@@ -64,13 +63,14 @@ func TestArrived(t *testing.T) {
 func TestDamagedStateIsKept(t *testing.T) {
 	ring := newRing(t)
 	defer ring.Close()
-	cfg := &config.Config{DataDir: t.TempDir()}
+	data := t.TempDir()
+	dirs := Dirs{Data: data, State: filepath.Join(data, "state"), DamagedState: filepath.Join(data, "state.damaged")}
 	self := member.Node{ID: cluster.NodeID{1}}
 	alone := member.Identity{Node: self.ID, Peers: []member.Node{self}}
 	several := member.Identity{Node: self.ID, Peers: []member.Node{self, {ID: cluster.NodeID{2}}}}
 	o := machine.Options{Logger: slog.New(slog.DiscardHandler)}
 	open := func(id member.Identity) error {
-		db, err := OpenState(vfs.Default, cfg, ring, id, o, func() {})
+		db, err := OpenState(vfs.Default, dirs, ring, id, o, func() {})
 		if err != nil {
 			return err
 		}
@@ -78,24 +78,24 @@ func TestDamagedStateIsKept(t *testing.T) {
 	}
 	damage := func() {
 		t.Helper()
-		testkit.NoError(t, os.WriteFile(suspectFile(cfg), nil, 0o600))
+		testkit.NoError(t, os.WriteFile(suspectFile(dirs), nil, 0o600))
 	}
 	testkit.NoError(t, open(several))
 	first := "first" // marks the state that all mail was in
-	testkit.NoError(t, os.WriteFile(filepath.Join(cfg.StateDir(), first), nil, 0o600))
+	testkit.NoError(t, os.WriteFile(filepath.Join(dirs.State, first), nil, 0o600))
 	damage()
 	if err := open(alone); err == nil {
 		t.Error("a node without others began anew")
 	}
-	if _, err := os.Stat(filepath.Join(cfg.StateDir(), first)); err != nil {
+	if _, err := os.Stat(filepath.Join(dirs.State, first)); err != nil {
 		t.Errorf("a node without others lost its state: %v", err)
 	}
 	for range 2 {
 		testkit.NoError(t, open(several))
-		if _, err := os.Stat(filepath.Join(cfg.DamagedStateDir(), first)); err != nil {
+		if _, err := os.Stat(filepath.Join(dirs.DamagedState, first)); err != nil {
 			t.Errorf("the state is not kept: %v", err)
 		}
-		if _, err := os.Stat(filepath.Join(cfg.StateDir(), first)); err == nil {
+		if _, err := os.Stat(filepath.Join(dirs.State, first)); err == nil {
 			t.Error("the damaged state is used on")
 		}
 		damage()

@@ -53,7 +53,7 @@ func (r *Runner) findDeadRows() (string, error) {
 	if err := r.States.CheckArrived(); err != nil {
 		return "", err
 	}
-	return r.States.FindDeadRows(r.ClusterTime(), r.TraceFor())
+	return findOverdueRows(r.States, r.ClusterTime(), r.TraceFor())
 }
 
 // eraseLogs rotates the log key, renews the journal and destroys unused log keys. Like
@@ -73,7 +73,7 @@ func (r *Runner) eraseLogs(ctx context.Context) error {
 	}
 	// What was moved aside as damaged must be erased too.
 	// Each of the three is tried, also if another fails.
-	return errors.Join(r.Journal.Renew(), node.ForgetDamaged(r.Config.DataDir), os.RemoveAll(r.Config.DamagedStateDir()))
+	return errors.Join(r.Journal.Renew(), node.ForgetDamaged(r.Dirs.Data), os.RemoveAll(r.Dirs.DamagedState))
 }
 
 func (r *Runner) eraseFiles(ctx context.Context) error {
@@ -82,8 +82,8 @@ func (r *Runner) eraseFiles(ctx context.Context) error {
 	}
 	begun := r.Now()
 	files := []rewritten{
-		{r.Config.StateDir(), r.DB.Compact},
-		{r.Config.SearchDir(), func(ctx context.Context) error { return renewIndex(ctx, r.Ring, r.Search) }},
+		{r.Dirs.State, r.DB.Compact},
+		{r.Dirs.Search, func(ctx context.Context) error { return renewIndex(ctx, r.Ring, r.Search) }},
 	}
 	if err := rotateFiles(ctx, r.Ring, r.filesSince(), files); err != nil {
 		return err

@@ -11,7 +11,6 @@ import (
 
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // Keyring entries that record, for each key, the earliest deletion time of data that
@@ -105,10 +104,17 @@ const (
 	partBucket   = "bucket"
 )
 
+// DeadPart is a part of a node's disk that may still hold deleted data.
+type DeadPart struct {
+	Part string
+	// OldestSeconds is an upper bound for the age of that data, and LimitSeconds its limit.
+	OldestSeconds, LimitSeconds int64
+}
+
 // ListDead returns, for each part of the disk, the earliest deletion time of data that may
 // remain there. With look, it also checks the key of every file, looks up every
 // body in the state and lists the bucket, instead of trusting the recorded times alone.
-func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error) {
+func (r *Runner) ListDead(ctx context.Context, look bool) ([]DeadPart, error) {
 	now := r.Now()
 	within := r.EraseWithin()
 	rows, err := r.findRowsSince(look)
@@ -134,14 +140,14 @@ func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, 
 		return nil, err
 	}
 
-	describe := func(part string, since time.Time) *adminpb.DeadPart {
-		p := &adminpb.DeadPart{Part: part, LimitSeconds: int64(within / time.Second)}
+	describe := func(part string, since time.Time) DeadPart {
+		p := DeadPart{Part: part, LimitSeconds: int64(within / time.Second)}
 		if !since.IsZero() {
 			p.OldestSeconds = max(int64(now.Sub(since)/time.Second), 0)
 		}
 		return p
 	}
-	return []*adminpb.DeadPart{
+	return []DeadPart{
 		describe(partRows, rows),
 		describe(partBodies, bodies),
 		describe(partJournal, journal),
@@ -161,11 +167,11 @@ func (r *Runner) findFilesSince(keys map[keyring.Epoch]time.Time, look bool) (st
 	if !look {
 		return state, search, nil
 	}
-	state, err = inspectFiles(r.Config.StateDir(), keys, state)
+	state, err = inspectFiles(r.Dirs.State, keys, state)
 	if err != nil {
 		return time.Time{}, time.Time{}, err
 	}
-	search, err = inspectFiles(r.Config.SearchDir(), keys, search)
+	search, err = inspectFiles(r.Dirs.Search, keys, search)
 	if err != nil {
 		return time.Time{}, time.Time{}, err
 	}

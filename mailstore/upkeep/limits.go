@@ -152,7 +152,7 @@ func (r *Runner) CheckLimits(context.Context) error {
 		files:  r.limits.measureTask(filesFact),
 		scrub:  r.limits.measureTask(scrubFact),
 		table:  uint64(st.Bodies) * bytesPerBody,
-		cache:  uint64(r.Config.Store.ScaleCache()),
+		cache:  uint64(r.CacheBytes),
 		ram:    uint64(ram.Limit()),
 	}
 	if at, ok := r.Indexer.Compared(); ok {

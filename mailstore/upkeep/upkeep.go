@@ -16,9 +16,7 @@ import (
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/node"
-	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/search"
@@ -26,9 +24,18 @@ import (
 	"altmail.se/altmail/mailstore/states"
 )
 
+// Dirs are the paths of a node's data directory, and of some directories in it.
+type Dirs struct {
+	Data, State, Search string
+	// DamagedState is where a damaged state is moved to.
+	DamagedState string
+}
+
 // Runner maintains the stores of a running node. All exported fields are required.
 type Runner struct {
-	Config *config.Config
+	Dirs Dirs
+	// CacheBytes is the size of the state's cache.
+	CacheBytes int64
 	// EraseWithin returns the current value of store.erase_within.
 	EraseWithin func() time.Duration
 	// ClusterTime is the time by which rows expire; it ignores clock jumps (H21). TraceFor is how
@@ -45,8 +52,6 @@ type Runner struct {
 	Search      *search.Index
 	Indexer     *search.Indexer
 	Mail        search.Mail // the messages that Search covers
-	Audit       *audit.Log
-	Damage      *Damage
 	Log         *slog.Logger
 	Now         func() time.Time
 

@@ -30,11 +30,15 @@ var testHelpers = []string{
 	testkitPackage,
 	"cluster/group/grouptest",
 	"frontend/domain/acme/acmetest",
+	"frontend/mailauth/sign/signtest",
 	"frontend/provider/provision/provisiontest",
 	"mailstore/offload/offloadtest",
 	"mailstore/state/statetest",
 	"mailstore/storetest",
 }
+
+// maintains is the reason for the exceptions of mailstore/upkeep, which no store imports.
+const maintains = "it erases and verifies all that is on the disk, also the logs of the groups"
 
 var rules = []rule{
 	{
@@ -95,6 +99,10 @@ var rules = []rule{
 		except: map[string]string{
 			"mailstore/members -> cluster/member": "it keeps the member rows in the directory group, behind member's interface",
 
+			"mailstore/upkeep -> cluster/group":  maintains,
+			"mailstore/upkeep -> cluster/member": maintains,
+			"mailstore/upkeep -> cluster/node":   maintains,
+
 			"mailstore/sim -> cluster/group":           simulates,
 			"mailstore/sim -> cluster/group/grouptest": simulates,
 			"mailstore/sim -> cluster/logstore":        simulates,
@@ -125,7 +133,7 @@ var rules = []rule{
 	},
 	{
 		name:  "stores do not import the write and read APIs",
-		from:  []string{"mailstore/command/...", "mailstore/rowseal/...", "mailstore/state/...", "mailstore/body/...", "mailstore/search/..."},
+		from:  []string{"mailstore/command/...", "mailstore/rowseal/...", "mailstore/state/...", "mailstore/states", "mailstore/body/...", "mailstore/search/..."},
 		never: []string{"./mailstore/commit/...", "./mailstore/lookup/...", "./mailstore/change/...", "./mailstore/members/..."},
 		why:   "the APIs build on the stores",
 		tests: true,
@@ -139,7 +147,7 @@ var rules = []rule{
 	{
 		name:  "frontend accesses mail through the write and read APIs",
 		from:  []string{"frontend/..."},
-		never: []string{"./mailstore/state/...", "./mailstore/body/...", "./mailstore/command/...", "./mailstore/search/..."},
+		never: []string{"./mailstore/state/...", "./mailstore/states", "./mailstore/body/...", "./mailstore/command/...", "./mailstore/search/..."},
 		why:   "only commit, lookup and change provide the guarantees that clients rely on",
 		tests: true,
 	},

@@ -18,7 +18,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/states"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // moreSpace names the lasting remedies for a disk that fills up.
@@ -101,7 +101,7 @@ func (n *Node) intakeWarnings() (out []condition.Condition) {
 
 // describeCluster returns the parts of cluster status that are the same on every node. It reads only
 // this node's state.
-func (n *Node) describeCluster(ctx context.Context, growth *states.GrowthAdvice) admin.Overview {
+func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice) admin.Overview {
 	read := func(part string, list func() []condition.Condition) []condition.Condition {
 		return n.statusParts.readPart(part, func() admin.Overview { return admin.Overview{Conditions: list()} }).Conditions
 	}

@@ -29,7 +29,8 @@ func (n *Node) createMaintenance() error {
 		return nil
 	})
 	n.upkeep = &upkeep.Runner{
-		Config:      n.cfg,
+		Dirs:        listDirs(n.cfg),
+		CacheBytes:  n.cfg.Store.ScaleCache(),
 		Ring:        n.ring,
 		Node:        n.node,
 		States:      n.states,
@@ -40,8 +41,6 @@ func (n *Node) createMaintenance() error {
 		Search:      n.search,
 		Indexer:     n.indexer,
 		Mail:        n.lookup.Indexed(fulltext.Extract),
-		Audit:       n.audit,
-		Damage:      n.damage,
 		Log:         n.log,
 		EraseWithin: n.eraseWithin,
 		Now:         n.clock.now,

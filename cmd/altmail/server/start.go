@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/token"
-	"altmail.se/altmail/mailstore/states"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // Start runs everything: the cluster port first, then the groups, then the services.
@@ -98,7 +98,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)
 	}
-	growth := states.NewGrowthAdvice(n.states, n.clock.now)
+	growth := upkeep.NewGrowthAdvice(n.states, n.clock.now)
 	return admin.New(admin.Config{
 		Lookup:          n.lookup,
 		Commit:          n.commit,
@@ -120,7 +120,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 		Listeners:       listeners,
 		Log:             n.log,
 		Tokens:          token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime},
-		Check:           n.upkeep.Check,
+		Upkeep:          n.upkeep,
 		KeySource:       n.unlock.ChangeSource,
 		Pseudonym:       n.mailLog.Pseudonym,
 		Bounce:          n.bounce,

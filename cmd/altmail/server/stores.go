@@ -39,7 +39,7 @@ type stores struct {
 
 // openStores opens the state, the journal, the bodies, the search index and the queue's receipts.
 func (n *Node) openStores() error {
-	n.die = upkeep.MarkDamage(n.cfg, exitFatally(n.log))
+	n.die = upkeep.MarkDamage(listDirs(n.cfg), exitFatally(n.log))
 	n.space = diskfull.NewWaiter(n.ctx, n.log, n.die)
 	n.states = states.New()
 	n.damage = upkeep.NewDamage(n.log)
@@ -53,7 +53,7 @@ func (n *Node) openStores() error {
 	}
 	countDamage := func() { n.damage.Add(group.AlarmDamaged, cluster.Directory) }
 	var err error
-	n.db, err = upkeep.OpenState(files, n.cfg, n.ring, n.local.Identity(), options, countDamage)
+	n.db, err = upkeep.OpenState(files, listDirs(n.cfg), n.ring, n.local.Identity(), options, countDamage)
 	if err != nil {
 		return err
 	}
@@ -134,4 +134,8 @@ func (n *Node) openReceipts() error {
 func bodyDeadlines(cfg *config.Config) (erase, orphan time.Duration) {
 	within := time.Duration(cfg.Store.EraseWithin)
 	return within / 2, min(24*time.Hour, within/8)
+}
+
+func listDirs(cfg *config.Config) upkeep.Dirs {
+	return upkeep.Dirs{Data: cfg.DataDir, State: cfg.StateDir(), Search: cfg.SearchDir(), DamagedState: cfg.DamagedStateDir()}
 }

@@ -14,7 +14,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state/directory"
-	"altmail.se/altmail/mailstore/states"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // MailRead is the result of ReadMail.
@@ -44,7 +44,7 @@ func ReadMail(
 		return MailRead{}, err
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
-	checked, err := o.states.Check(ctx, &states.BodyCheck{Bodies: o.bodies, Live: o.states, Read: true})
+	checked, err := upkeep.CheckStates(ctx, o.states, &upkeep.BodyCheck{Bodies: o.bodies, Live: o.states, Read: true})
 	if err != nil {
 		return MailRead{}, fmt.Errorf("check the stores: %w", err)
 	}

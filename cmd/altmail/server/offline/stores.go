@@ -21,7 +21,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
@@ -29,6 +28,7 @@ import (
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/states"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // stores are the stores of a node that does not run. Its lock is held.
@@ -175,17 +175,17 @@ func (o *stores) bootstrapGroups(cfg *config.Config, ring *keyring.Ring, next *m
 }
 
 // Check checks the stores of a stopped node. With read, it also reads every body.
-func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID, read bool) (_ *adminpb.CheckResponse, err error) {
+func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID, read bool) (_ *upkeep.Report, err error) {
 	o, err := openStores(cfg, ring, groups)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
-	out, err := o.states.Check(ctx, &states.BodyCheck{Bodies: o.bodies, Live: o.states, Read: read})
+	out, err := upkeep.CheckStates(ctx, o.states, &upkeep.BodyCheck{Bodies: o.bodies, Live: o.states, Read: read})
 	if err != nil {
 		return nil, err
 	}
-	if err := o.states.CountOffloaded(ring, out); err != nil {
+	if err := upkeep.CountOffloaded(o.states, ring, out); err != nil {
 		return nil, err
 	}
 	index, err := search.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version})
@@ -193,7 +193,7 @@ func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups [
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, index.Close()) }()
-	return out, o.states.CheckIndex(ctx, index, ring, nil, read, out)
+	return out, upkeep.CheckIndex(ctx, o.states, index, ring, nil, read, out)
 }
 
 // missingBodies lists the bodies that a group's state refers to and that are not here.

@@ -1,4 +1,4 @@
-package states
+package upkeep
 
 import (
 	"crypto/sha256"

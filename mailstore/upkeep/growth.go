@@ -1,7 +1,6 @@
-package states
+package upkeep
 
 import (
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -9,7 +8,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/states"
 )
 
 const (
@@ -34,8 +33,12 @@ type GrowthAdvice struct {
 }
 
 // NewGrowthAdvice returns the advice for the groups of s.
-func NewGrowthAdvice(s *Set, now func() time.Time) *GrowthAdvice {
-	return &GrowthAdvice{listGroups: s.listReady, countMessages: s.countMessages, now: now}
+func NewGrowthAdvice(s *states.Set, now func() time.Time) *GrowthAdvice {
+	return &GrowthAdvice{
+		listGroups:    s.ListReady,
+		countMessages: s.CountMessages,
+		now:           now,
+	}
 }
 
 // ListWarnings returns the line of cluster status, if one is due.
@@ -82,24 +85,4 @@ func (a *GrowthAdvice) countGroups() error {
 	a.counted = now
 	a.full = full
 	return nil
-}
-
-func (s *Set) listReady() ([]cluster.GroupID, error) {
-	r := s.Directory().Read()
-	groups, err := r.Groups()
-	return groups, errors.Join(err, r.Close())
-}
-
-// countMessages reads one row per account.
-func (s *Set) countMessages(g cluster.GroupID) (messages uint64, err error) {
-	m, ok := s.Mail(g)
-	if !ok {
-		return 0, nil
-	}
-	r := m.Read()
-	err = r.Accounts(func(row *state.AccountRow) error {
-		messages += row.UsedMessages
-		return nil
-	})
-	return messages, errors.Join(err, r.Close())
 }

@@ -1,4 +1,4 @@
-package states
+package upkeep
 
 import (
 	"strings"
@@ -12,6 +12,7 @@ import (
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // TestDeadRows plays a leader that stops before each step of an expiry or erasure. It then puts
@@ -20,7 +21,7 @@ func TestDeadRows(t *testing.T) {
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
 	statetest.NoError(t, err)
 	t.Cleanup(func() { statetest.NoError(t, db.Close()) })
-	s, machines, index := New(), map[cluster.GroupID]cluster.Machine{}, map[cluster.GroupID]uint64{}
+	s, machines, index := states.New(), map[cluster.GroupID]cluster.Machine{}, map[cluster.GroupID]uint64{}
 	now := time.UnixMilli(statetest.StartTime)
 	apply := func(g cluster.GroupID, commands ...*pb.Command) {
 		t.Helper()
@@ -37,7 +38,7 @@ func TestDeadRows(t *testing.T) {
 		}
 	}
 	for g := range cluster.GroupID(2) {
-		machines[g], err = s.Open(db, g, Hooks{Directory: func() {}, Dead: func(cluster.GroupID, uint64, []cluster.BodyID) {}})
+		machines[g], err = s.Open(db, g, states.Hooks{Directory: func() {}, Dead: func(cluster.GroupID, uint64, []cluster.BodyID) {}})
 		statetest.NoError(t, err)
 		t.Cleanup(func() { statetest.NoError(t, machines[g].Close()) })
 	}
@@ -45,7 +46,7 @@ func TestDeadRows(t *testing.T) {
 	toMail := func(c ...*pb.Command) { apply(1, c...) }
 	expect := func(want string) {
 		t.Helper()
-		if got, err := s.FindDeadRows(now, 3*time.Hour); err != nil || !strings.Contains(got, want) || want == "" && got != "" {
+		if got, err := findOverdueRows(s, now, 3*time.Hour); err != nil || !strings.Contains(got, want) || want == "" && got != "" {
 			t.Fatalf("%q, %v; want %q", got, err, want)
 		}
 	}
@@ -80,7 +81,7 @@ func TestDeadRows(t *testing.T) {
 	expect("erased accounts")
 	toMail(purge)
 	expect("")
-	if problems, err := s.CheckRows(t.Context()); err != nil || len(problems) > 0 {
+	if problems, err := checkRows(t.Context(), s); err != nil || len(problems) > 0 {
 		t.Fatal(problems, err)
 	}
 
@@ -93,7 +94,7 @@ func TestDeadRows(t *testing.T) {
 		tables[table] = true
 		statetest.NoError(t, machine.Pebble(db).Set([]byte(key), value, nil))
 		// The digest (rule 2) would not notice a row that the code forgets to remove.
-		problems, err := s.CheckRows(t.Context())
+		problems, err := checkRows(t.Context(), s)
 		if all := strings.Join(problems, "\n"); err == nil && strings.Count(all, "rule 2:") == len(problems) {
 			t.Errorf("a row that is left in table %#x goes unnoticed: %s", table, all)
 		}

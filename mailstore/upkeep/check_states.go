@@ -1,4 +1,4 @@
-package states
+package upkeep
 
 import (
 	"context"
@@ -8,7 +8,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/lookup"
@@ -16,17 +15,30 @@ import (
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/states"
 )
 
-// Check runs the consistency check of every machine, and checks every body they refer to.
-func (s *Set) Check(ctx context.Context, bodies *BodyCheck) (*adminpb.CheckResponse, error) {
-	problems, err := s.CheckRows(ctx)
+// Report is the result of a check of a node's stores.
+type Report struct {
+	// Problems has a sentence for each inconsistency, and Repaired one for each repair.
+	Problems, Repaired []string
+	// These count what was checked. Bodies leaves out the offloaded ones.
+	Accounts, Mailboxes, Messages, Bodies uint64
+	// MissingObjects counts the offloaded bodies that the sweeps have not found.
+	OffloadedBodies, MissingObjects uint64
+	// Dead is set only by Runner.CheckErased.
+	Dead []DeadPart
+}
+
+// CheckStates runs the consistency check of every machine, and checks every body they refer to.
+func CheckStates(ctx context.Context, s *states.Set, bodies *BodyCheck) (*Report, error) {
+	problems, err := checkRows(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	out := &adminpb.CheckResponse{Problems: problems}
-	mail := s.listMail()
-	accounts, err := s.listOpenAccounts()
+	out := &Report{Problems: problems}
+	mail := s.ListMail()
+	accounts, err := listOpenAccounts(s)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +62,7 @@ func (s *Set) Check(ctx context.Context, bodies *BodyCheck) (*adminpb.CheckRespo
 }
 
 // listOpenAccounts returns the accounts that are active or suspended.
-func (s *Set) listOpenAccounts() ([]directory.AccountRow, error) {
+func listOpenAccounts(s *states.Set) ([]directory.AccountRow, error) {
 	var accounts []directory.AccountRow
 	r := s.Directory().Read()
 	err := r.Accounts(func(a *directory.AccountRow) error {
@@ -65,7 +77,7 @@ func (s *Set) listOpenAccounts() ([]directory.AccountRow, error) {
 
 // countAccount adds an account's mailboxes and messages to a check result, or else the problem that
 // its mail group lacks it.
-func countAccount(r *state.Reader, a directory.AccountRow, out *adminpb.CheckResponse) error {
+func countAccount(r *state.Reader, a directory.AccountRow, out *Report) error {
 	row, found, err := r.Account(a.ID)
 	if err != nil {
 		return err
@@ -85,9 +97,9 @@ func countAccount(r *state.Reader, a directory.AccountRow, out *adminpb.CheckRes
 }
 
 // CountOffloaded adds the offloaded bodies and their missing objects to a check result.
-func (s *Set) CountOffloaded(ring *keyring.Ring, out *adminpb.CheckResponse) error {
+func CountOffloaded(s *states.Set, ring *keyring.Ring, out *Report) error {
 	records := lookup.New(lookup.Config{Ring: ring, Directory: s.Directory()})
-	for g, m := range s.listMail() {
+	for g, m := range s.ListMail() {
 		offloaded, missing, err := offload.CountBodies(records, g, m)
 		if err != nil {
 			return err
@@ -100,7 +112,7 @@ func (s *Set) CountOffloaded(ring *keyring.Ring, out *adminpb.CheckResponse) err
 
 // CheckIndex adds the problems of the search index to a check result. With read, it
 // reads the whole index; with mail, it compares the index with the messages.
-func (s *Set) CheckIndex(ctx context.Context, x *search.Index, ring *keyring.Ring, mail search.Mail, read bool, out *adminpb.CheckResponse) error {
+func CheckIndex(ctx context.Context, s *states.Set, x *search.Index, ring *keyring.Ring, mail search.Mail, read bool, out *Report) error {
 	r := s.Directory().Read()
 	err := r.Accounts(func(row *directory.AccountRow) error {
 		if len(row.WrappedKeys) == 0 {
@@ -183,7 +195,7 @@ func (c *BodyCheck) readBody(ctx context.Context, g cluster.GroupID, id cluster.
 }
 
 // checkGroup counts the bodies of a group in a check result, and adds their problems.
-func (c *BodyCheck) checkGroup(ctx context.Context, g cluster.GroupID, m *state.Mail, out *adminpb.CheckResponse) error {
+func (c *BodyCheck) checkGroup(ctx context.Context, g cluster.GroupID, m *state.Mail, out *Report) error {
 	for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
 		if err != nil {
 			return err

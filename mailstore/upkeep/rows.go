@@ -1,11 +1,9 @@
-package states
+package upkeep
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -14,22 +12,14 @@ import (
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
-func (s *Set) listMail() map[cluster.GroupID]*state.Mail {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return maps.Clone(s.mail)
-}
-
-// ListMailGroups returns the open mail groups in ascending order.
-func (s *Set) ListMailGroups() []cluster.GroupID { return slices.Sorted(maps.Keys(s.listMail())) }
-
-// CheckRows runs the consistency check of every machine. Among other things, that finds each
+// checkRows runs the consistency check of every machine. Among other things, that finds each
 // row that outlasts its account.
-func (s *Set) CheckRows(ctx context.Context) (problems []string, err error) {
+func checkRows(ctx context.Context, s *states.Set) (problems []string, err error) {
 	checks := map[cluster.GroupID]func(context.Context) ([]machine.Problem, error){cluster.Directory: s.Directory().Check}
-	for g, m := range s.listMail() {
+	for g, m := range s.ListMail() {
 		checks[g] = m.Check
 	}
 	for g, check := range checks {
@@ -44,9 +34,9 @@ func (s *Set) CheckRows(ctx context.Context) (problems []string, err error) {
 	return problems, nil
 }
 
-// FindDeadRows describes rows that the leaders should have removed by now, or returns "". The
+// findOverdueRows describes rows that the leaders should have removed by now, or returns "". The
 // trace keeps its events for traceFor.
-func (s *Set) FindDeadRows(now time.Time, traceFor time.Duration) (what string, err error) {
+func findOverdueRows(s *states.Set, now time.Time, traceFor time.Duration) (what string, err error) {
 	erased := map[cluster.GroupID][]mailstore.AccountID{}
 	dir := s.Directory().Read()
 	err = dir.Accounts(func(a *directory.AccountRow) error {
@@ -63,7 +53,7 @@ func (s *Set) FindDeadRows(now time.Time, traceFor time.Duration) (what string, 
 	if err != nil || what != "" {
 		return what, err
 	}
-	for g, m := range s.listMail() {
+	for g, m := range s.ListMail() {
 		r := m.Read()
 		what, err = findDeadMail(r, erased[g], uint64(now.UnixMilli()), uint64(traceFor.Milliseconds()))
 		err = errors.Join(err, r.Close())
@@ -74,7 +64,7 @@ func (s *Set) FindDeadRows(now time.Time, traceFor time.Duration) (what string, 
 	return "", nil
 }
 
-// findDeadMail is FindDeadRows for a mail group. Times are in milliseconds.
+// findDeadMail is findOverdueRows for a mail group. Times are in milliseconds.
 func findDeadMail(r *state.Reader, erased []mailstore.AccountID, now, traceFor uint64) (string, error) {
 	for _, id := range erased {
 		row, found, err := r.Account(id)
