@@ -220,6 +220,26 @@ type Group interface {
 	IsLeader() bool
 }
 
+// Groups is a node's view of the groups that it hosts. It lets the packages above cluster ask
+// *node.Node without importing it. Its methods do not block, and are safe for concurrent use.
+type Groups interface {
+	// Group returns a group, if it runs on this node.
+	Group(id GroupID) (Group, bool)
+	// Mail lists the mail groups in ascending order.
+	Mail() []GroupID
+	// Others lists the members of a group except this node. Those of the directory are all other
+	// nodes of the cluster. The caller must not modify the list.
+	Others(id GroupID) []NodeID
+	// Voters returns the members of a group that count for its majority.
+	Voters(id GroupID) Voters
+}
+
+// LeadsDirectory reports whether this node leads the directory.
+func LeadsDirectory(groups Groups) bool {
+	g, ok := groups.Group(Directory)
+	return ok && g.IsLeader()
+}
+
 // Handler serves one RPC method. The request bytes are valid only during the
 // call.
 type Handler func(ctx context.Context, from NodeID, req []byte) (resp []byte, err error)

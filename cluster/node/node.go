@@ -59,7 +59,7 @@ type Config struct {
 }
 
 // Node is the set of groups on this node. It is safe for concurrent use. It implements
-// member.Host and gives the write and read APIs access to the groups.
+// member.Host and cluster.Groups.
 type Node struct {
 	c      Config
 	router *group.Router
@@ -348,6 +348,11 @@ func (n *Node) Members(g cluster.GroupID) []cluster.NodeID {
 		out = append(out, m.Node)
 	}
 	return out
+}
+
+// Others is Members without this node.
+func (n *Node) Others(g cluster.GroupID) []cluster.NodeID {
+	return slices.DeleteFunc(n.Members(g), func(id cluster.NodeID) bool { return id == n.c.Peers.Self() })
 }
 
 // Voters returns the voters of a group, or none if it does not run here.

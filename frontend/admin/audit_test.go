@@ -103,7 +103,7 @@ const pageURL = "https://example.org/account/"
 
 func newServer(s *storetest.Stack, c *connected) *Server {
 	self := cluster.NodeID{1}
-	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
+	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Groups: s})
 	log := s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring})
 	cfg := provisiontest.NewConfig(s)
 	cfg.Audit = log

@@ -36,7 +36,7 @@ type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 	Client Client
-	Groups func() []cluster.GroupID // the mail groups on this node
+	Groups cluster.Groups
 	Self   cluster.NodeID
 	Host   string // this node's name in notices
 	// HelloNames are its other names in EHLO. They may be empty.
@@ -270,7 +270,7 @@ func (r *Runner) syncItems() {
 	r.resets = map[cluster.GroupID]bool{}
 	r.newsMu.Unlock()
 
-	groups := r.config().Groups()
+	groups := r.config().Groups.Mail()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for g := range resets {

@@ -99,7 +99,7 @@ func newWorld(t *testing.T) *world {
 func (w *world) configure(node byte, p peer) Config {
 	w.routes.CompareAndSwap(nil, new([]Route))
 	return Config{
-		Lookup: w.s.Lookup, Commit: w.s.Commit, Client: client{w, node, p}, Groups: w.s.Mail, Self: cluster.NodeID{node}, Host: "mx.example.org",
+		Lookup: w.s.Lookup, Commit: w.s.Commit, Client: client{w, node, p}, Groups: w.s, Self: cluster.NodeID{node}, Host: "mx.example.org",
 		ReplyTimeout: 10 * time.Minute, Retry: []time.Duration{time.Hour}, Lifetime: 100 * time.Hour, Log: slog.New(slog.DiscardHandler),
 		Receipts: w.openReceipts(filepath.Join(w.TempDir(), "receipts")),
 		Routes:   func() ([]Route, error) { return *w.routes.Load(), nil }, OthersUp: func() []cluster.NodeID { return nil },

@@ -53,8 +53,7 @@ type ClusterConfig struct {
 	Self   cluster.NodeID
 	Server Server
 	Peers  cluster.Peers
-	// Members lists the other members.
-	Members func() []cluster.NodeID
+	Groups cluster.Groups
 	// Kicked is called on each node that is asked to end the connections of an account.
 	Kicked func(mailstore.AccountID)
 }
@@ -150,7 +149,7 @@ func (s *Cluster) askNodes(
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	nodes := append(s.c.Members(), s.c.Self)
+	nodes := append(slices.Clone(s.c.Groups.Others(cluster.Directory)), s.c.Self)
 	if !node.IsZero() {
 		if !slices.Contains(nodes, node) {
 			return sum, nil, cluster.ErrNotMember

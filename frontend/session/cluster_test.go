@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // fakeServer has connections without a network.
@@ -51,9 +52,8 @@ func TestClients(t *testing.T) {
 				ID: uint64(k + 1), Account: mailstore.AccountID(k), Remote: "192.0.2.1:1", Since: begin.Add(time.Duration(2*k-i) * time.Second),
 			})
 		}
-		all = append(all, NewCluster(ClusterConfig{Self: id, Server: s, Peers: &peers{to: to, id: id}, Members: func() []cluster.NodeID {
-			return slices.DeleteFunc(slices.Clone(nodes), func(o cluster.NodeID) bool { return o == id })
-		}}))
+		others := slices.DeleteFunc(slices.Clone(nodes), func(o cluster.NodeID) bool { return o == id })
+		all = append(all, NewCluster(ClusterConfig{Self: id, Server: s, Peers: &peers{to: to, id: id}, Groups: &storetest.Neighbors{Nodes: others}}))
 	}
 	list, n, silent, err := all[0].List(t.Context(), Filter{})
 	if err != nil || n != 6 || len(list) != 6 || !slices.Equal(silent, nodes[2:]) {

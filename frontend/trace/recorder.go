@@ -43,15 +43,14 @@ const (
 	syncTime = 3 * time.Second
 )
 
-// Config configures a Recorder. All fields but Peers and Members are required.
+// Config configures a Recorder. All fields but Peers and Groups are required.
 type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 	Log    *slog.Logger
 	Now    func() time.Time
 	Peers  cluster.Peers
-	// Members lists the other members.
-	Members func() []cluster.NodeID
+	Groups cluster.Groups
 }
 
 // Recorder collects events and commits them in batches. It is safe for concurrent use. A nil
@@ -275,7 +274,7 @@ func (r *Recorder) FlushCluster(ctx context.Context) (silent int) {
 	defer cancel()
 	var others []cluster.NodeID
 	if r.cfg.Peers != nil {
-		others = r.cfg.Members()
+		others = r.cfg.Groups.Others(cluster.Directory)
 	}
 	results := make(chan error, len(others)+1)
 	for _, id := range others {

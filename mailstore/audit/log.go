@@ -34,10 +34,10 @@ type Ring interface {
 type Config struct {
 	Self cluster.NodeID
 	Ring Ring
-	// Peers reaches the other nodes, and Members lists them, so that every copy
+	// Peers reaches the other nodes, and Groups lists them, so that every copy
 	// of the log can be verified. Peers is nil if there are no other nodes.
-	Peers   cluster.Peers
-	Members func() []cluster.NodeID
+	Peers  cluster.Peers
+	Groups cluster.Groups
 
 	Directory *directory.Machine
 	// Propose commits a command of the directory.

@@ -109,7 +109,7 @@ func (l *Log) Verify(ctx context.Context, kept *Head) ([]Copy, error) {
 	if err != nil {
 		return nil, err
 	}
-	members := l.c.Members()
+	members := l.c.Groups.Others(cluster.Directory)
 	out = append(out, make([]Copy, len(members))...)
 	var wg sync.WaitGroup
 	for i, id := range members {

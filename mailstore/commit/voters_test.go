@@ -71,6 +71,14 @@ func openPeerStore(t *testing.T, peers cluster.Peers) *body.Store {
 	return store
 }
 
+// growingGroups have members without a vote.
+type growingGroups struct {
+	storetest.Neighbors
+	voters cluster.Voters
+}
+
+func (g *growingGroups) Voters(cluster.GroupID) cluster.Voters { return g.voters }
+
 // One of three voters is silent, and the link of its successor is full.
 func TestLargeMessageWaitsForNoJoiningNode(t *testing.T) {
 	self, working, silent, joining := cluster.NodeID{1}, cluster.NodeID{2}, cluster.NodeID{3}, cluster.NodeID{4}
@@ -78,11 +86,11 @@ func TestLargeMessageWaitsForNoJoiningNode(t *testing.T) {
 	openPeerStore(t, testPeers{working, handlers})
 	s := storetest.New(t)
 	writer := commit.New(commit.Config{
-		Groups: s, Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState, Now: s.Now,
-		Bodies:  pushedBodies{s.Bodies, openPeerStore(t, testPeers{self, handlers})},
-		Members: func(cluster.GroupID) []cluster.NodeID { return []cluster.NodeID{working, silent, joining} },
-		Voters: func(cluster.GroupID) cluster.Voters {
-			return cluster.Voters{Others: []cluster.NodeID{working, silent}, HasSelf: true}
+		Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState, Now: s.Now,
+		Bodies: pushedBodies{s.Bodies, openPeerStore(t, testPeers{self, handlers})},
+		Groups: &growingGroups{
+			Neighbors: storetest.Neighbors{Groups: s, Nodes: []cluster.NodeID{working, silent, joining}},
+			voters:    cluster.Voters{Others: []cluster.NodeID{working, silent}, HasSelf: true},
 		},
 	})
 	defer writer.Close()

@@ -18,13 +18,6 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// Groups finds the groups as this node takes part in them.
-type Groups interface {
-	Group(id cluster.GroupID) (cluster.Group, bool)
-	// Mail lists the mail groups.
-	Mail() []cluster.GroupID
-}
-
 // Bodies stores sealed bodies. *body.Store implements it.
 type Bodies interface {
 	Put(ctx context.Context, g cluster.GroupID, id cluster.BodyID, data []byte) error
@@ -43,11 +36,7 @@ type Ring interface {
 
 // Config configures a Writer. Fields without a default are required.
 type Config struct {
-	Groups Groups
-	// Members lists the other members of a group, to push bodies to.
-	Members func(cluster.GroupID) []cluster.NodeID
-	// Voters returns the members that count for a majority. Default: all.
-	Voters func(cluster.GroupID) cluster.Voters
+	Groups cluster.Groups
 	Bodies Bodies
 	Lookup *lookup.Reader
 	Ring   Ring
@@ -123,12 +112,6 @@ func New(cfg Config) *Writer {
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
-	}
-	if cfg.Members == nil {
-		cfg.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
-	}
-	if cfg.Voters == nil {
-		cfg.Voters = func(g cluster.GroupID) cluster.Voters { return cluster.Voters{Others: cfg.Members(g), HasSelf: true} }
 	}
 	w := &Writer{
 		cfg:          cfg,
@@ -215,8 +198,8 @@ type spread struct {
 // distributeBodies writes bodies here and pushes them to the group's other members, all
 // at the same time.
 func (w *Writer) distributeBodies(ctx context.Context, g cluster.GroupID, bodies []*sealed) *spread {
-	voters := w.cfg.Voters(g)
-	nonVoters := slices.DeleteFunc(slices.Clone(w.cfg.Members(g)), func(id cluster.NodeID) bool {
+	voters := w.cfg.Groups.Voters(g)
+	nonVoters := slices.DeleteFunc(slices.Clone(w.cfg.Groups.Others(g)), func(id cluster.NodeID) bool {
 		return slices.Contains(voters.Others, id)
 	})
 	sp := &spread{needed: voters.CountNeeded(), puts: make(chan error, len(bodies)), pending: len(bodies)}

@@ -21,13 +21,6 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// Groups finds the groups as this node takes part in them.
-type Groups interface {
-	Group(id cluster.GroupID) (cluster.Group, bool)
-	// Mail lists the mail groups.
-	Mail() []cluster.GroupID
-}
-
 // Ring is the part of *keyring.Ring that this package uses.
 type Ring interface {
 	UnwrapAccount(id uint64, wrapped []byte) (*keyring.Account, error)
@@ -40,7 +33,7 @@ type Ring interface {
 
 // Config configures a Reader. Fields without a default are required.
 type Config struct {
-	Groups Groups
+	Groups cluster.Groups
 	Ring   Ring
 	Bodies Bodies
 	// Search finds texts without opening bodies. If it is nil, every search opens the bodies.

@@ -30,13 +30,11 @@ import (
 // Config configures a Manager. All fields but Peers are required.
 type Config struct {
 	Store  *body.Store
-	Groups commit.Groups
+	Groups cluster.Groups
 	// Directory and Mail are the states on this node.
 	Directory *directory.Machine
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
-	// Members lists the other members of a group, which Peers reaches.
-	Members func(cluster.GroupID) []cluster.NodeID
-	Peers   cluster.Peers
+	Peers     cluster.Peers
 	// VerifyState recomputes a group's digest. A second member must confirm garbage (O5); in a
 	// cluster of one node, this check takes its place.
 	VerifyState func(context.Context, cluster.GroupID) error

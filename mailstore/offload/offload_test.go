@@ -203,7 +203,8 @@ func (m *member) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method, 
 func (f *fixture) addMember() *member {
 	peer := &member{answer: func(honest []byte) ([]byte, error) { return honest, nil }}
 	f.replaceManager(func(c *offload.Config) {
-		c.Peers, c.Members = peer, func(cluster.GroupID) []cluster.NodeID { return []cluster.NodeID{{2}} }
+		c.Peers = peer
+		c.Groups = &storetest.Neighbors{Groups: c.Groups, Nodes: []cluster.NodeID{{2}}}
 	})
 	return peer
 }

@@ -106,7 +106,7 @@ func findGarbage(mail *state.Mail, objects []Object) (garbage []Object, err erro
 func (w *worker) confirmGarbage(ctx context.Context, objects []Object) error {
 	index, _ := w.mail.Applied()
 	var errs []error
-	for _, member := range w.cfg.Members(w.group) {
+	for _, member := range w.cfg.Groups.Others(w.group) {
 		resp, err := w.callPeer(ctx, member, peerRequest{w.group, index, objects})
 		if err != nil {
 			errs = append(errs, err)
@@ -122,7 +122,7 @@ func (w *worker) confirmGarbage(ctx context.Context, objects []Object) error {
 
 // measureDisks returns the usage of the disks of this node and of the members that answer.
 func (m *Manager) measureDisks(ctx context.Context) []body.Usage {
-	members := m.cfg.Members(cluster.Directory)
+	members := m.cfg.Groups.Others(cluster.Directory)
 	all := make([]body.Usage, len(members))
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

@@ -289,7 +289,7 @@ func (w *sweeper) findConfirmedGarbage(ctx context.Context, objects []Object) ([
 	if len(garbage) == 0 {
 		return nil, nil
 	}
-	if len(w.cfg.Members(w.group)) > 0 {
+	if len(w.cfg.Groups.Others(w.group)) > 0 {
 		return garbage, w.confirmGarbage(ctx, garbage)
 	}
 	if !w.sweep.verified {

@@ -26,8 +26,7 @@ type Config struct {
 	Ring    *keyring.Ring
 	Members *members.Store
 	Peers   cluster.Peers
-	// Leads reports whether this node leads the directory.
-	Leads func() bool
+	Groups  cluster.Groups
 	// Local returns further details of this node for `key status`.
 	Local func() Local
 	Log   *slog.Logger
@@ -67,7 +66,7 @@ func (k *Keeper) Step(ctx context.Context) error {
 		return err
 	}
 	err = k.syncKeyring(ctx, rows)
-	if !k.Leads() {
+	if !cluster.LeadsDirectory(k.Groups) {
 		k.alone = 0
 		return err
 	}

@@ -40,17 +40,18 @@ type world struct {
 
 // fakeNode is one node: Groups, Group and Peers of its Keeper.
 type fakeNode struct {
-	w       *world
-	n       int
-	id      cluster.NodeID
-	ring    *keyring.Ring
-	file    string
-	dir     *directory.Machine
-	keeper  *Keeper
-	handler cluster.Handler
-	applied int
-	down    bool
-	behind  bool // applies nothing
+	cluster.Groups // a Keeper calls only Group
+	w              *world
+	n              int
+	id             cluster.NodeID
+	ring           *keyring.Ring
+	file           string
+	dir            *directory.Machine
+	keeper         *Keeper
+	handler        cluster.Handler
+	applied        int
+	down           bool
+	behind         bool // applies nothing
 }
 
 func newWorld(t *testing.T, nodes int) *world {
@@ -100,7 +101,7 @@ func newWorld(t *testing.T, nodes int) *world {
 func (n *fakeNode) start() {
 	n.keeper = New(Config{
 		Self: n.id, Cluster: clusterID, Begun: time.Unix(1_700_000_000, 0), Ring: n.ring, Members: members.New(n, n.dir), Peers: n,
-		Leads: func() bool { return n.w.leader == n.n }, Local: func() Local { return Local{Source: "file"} },
+		Groups: n, Local: func() Local { return Local{Source: "file"} },
 		Log: slog.New(slog.DiscardHandler),
 	})
 }

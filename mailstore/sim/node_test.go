@@ -325,7 +325,7 @@ func (n *node) start() (err error) {
 	runner := job.Runner{Log: slog.New(slog.DiscardHandler)}
 	p.bg.Go(func() { <-runner.Start(p.ctx, job.Job{Step: p.bodies.ReclaimAll}, job.Job{Step: p.bodies.AskReports}) })
 	p.writer = commit.New(commit.Config{
-		Groups: groups, Members: p.others, Voters: p.listVoters, Bodies: p.bodies, Lookup: p.look, Ring: w.ring,
+		Groups: groups, Bodies: p.bodies, Lookup: p.look, Ring: w.ring,
 		Directory: p.dir, Mail: groups.mail, Timeout: time.Second, Now: n.now,
 	})
 	p.fresh.Store(n.joining.Load())
@@ -516,6 +516,10 @@ func (g groups) Group(id cluster.GroupID) (cluster.Group, bool) {
 }
 
 func (groups) Mail() []cluster.GroupID { return []cluster.GroupID{mailGroup} }
+
+func (g groups) Others(id cluster.GroupID) []cluster.NodeID { return g.p.others(id) }
+
+func (g groups) Voters(id cluster.GroupID) cluster.Voters { return g.p.listVoters(id) }
 
 func (g groups) mail(id cluster.GroupID) (*state.Mail, bool) { return g.p.mail, id == mailGroup }
 

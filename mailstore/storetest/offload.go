@@ -21,7 +21,6 @@ func (s *Stack) OffloadConfig() offload.Config {
 		Groups:      s,
 		Directory:   s.dir,
 		Mail:        s.MailState,
-		Members:     func(cluster.GroupID) []cluster.NodeID { return nil },
 		VerifyState: func(context.Context, cluster.GroupID) error { return nil },
 		EraseWithin: func() time.Duration { return EraseWithin },
 		Now:         s.Now,

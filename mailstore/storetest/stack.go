@@ -298,13 +298,13 @@ func (s *Stack) reportProblems(id cluster.GroupID, problems []machine.Problem, e
 	}
 }
 
-// Group implements lookup.Groups and commit.Groups.
+// Group implements cluster.Groups.
 func (s *Stack) Group(id cluster.GroupID) (cluster.Group, bool) {
 	g, ok := s.groups[id]
 	return g, ok
 }
 
-// Mail implements commit.Groups.
+// Mail implements cluster.Groups.
 func (s *Stack) Mail() []cluster.GroupID {
 	out := make([]cluster.GroupID, 0, MailGroups)
 	for g := cluster.GroupID(1); g <= MailGroups; g++ {
@@ -312,6 +312,12 @@ func (s *Stack) Mail() []cluster.GroupID {
 	}
 	return out
 }
+
+// Others implements cluster.Groups.
+func (s *Stack) Others(cluster.GroupID) []cluster.NodeID { return nil }
+
+// Voters implements cluster.Groups.
+func (s *Stack) Voters(cluster.GroupID) cluster.Voters { return cluster.Voters{HasSelf: true} }
 
 // RaiseLevel raises all groups to a feature level, as the end of an upgrade does.
 func (s *Stack) RaiseLevel(level uint32) {

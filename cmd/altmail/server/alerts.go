@@ -42,7 +42,7 @@ func (n *Node) newAlertMailers(s *admin.Server) (first, standby *alert.Mailer) {
 	c := alert.Config{
 		Lookup:  n.lookup,
 		Commit:  n.commit,
-		Leads:   n.leadsDirectory,
+		Groups:  n.node,
 		Contact: func() string { return n.currentConfig().Provider.Contact },
 		Status: func(ctx context.Context) (alert.Status, error) {
 			r, err := s.ClusterStatus(ctx, nil)

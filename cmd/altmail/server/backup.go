@@ -22,8 +22,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 		Name:    id.Name,
 		CACert:  id.CA,
 		Ring:    n.ring,
-		Groups:  n.node.Mail,
-		Group:   n.node.Group,
+		Groups:  n.node,
 		Bodies:  n.offload,
 		Machine: func(g cluster.GroupID) (source.Machine, bool) {
 			if g == cluster.Directory {

@@ -56,7 +56,7 @@ func (n *Node) createCertificates() error {
 		Ring:          n.ring,
 		Log:           n.log,
 		Self:          n.port.Self().String(),
-		Leads:         n.leadsDirectory,
+		Groups:        n.node,
 		Settings:      n.readACMESettings,
 		Describe:      func() acme.Node { return n.describeForACME(addresses) },
 		Members:       n.listAliveMembers,

@@ -129,7 +129,7 @@ const heardWithin = 4 * time.Second
 
 // hearsMajority reports whether this node and those that it has just heard include most of the voters.
 func (n *Node) hearsMajority() bool {
-	return n.listVoters(cluster.Directory).HasMajority(true, func(id cluster.NodeID) bool {
+	return n.node.Voters(cluster.Directory).HasMajority(true, func(id cluster.NodeID) bool {
 		return time.Since(n.port.Peer(id).LastContact) < heardWithin
 	})
 }

@@ -17,7 +17,7 @@ import (
 func (n *Node) createPublisher() error {
 	watcher := failover.NewWatcher(failover.Config{
 		Peers:     n.port,
-		Others:    n.listOtherNodes,
+		Groups:    n.node,
 		IsServing: n.hasOpenPorts,
 		Probe:     n.newPortProbe(),
 	})
@@ -26,9 +26,8 @@ func (n *Node) createPublisher() error {
 		Observer:        watcher,
 		Log:             n.log,
 		Peers:           n.port,
-		Others:          n.listOtherNodes,
+		Groups:          n.node,
 		Incarnation:     func() string { return n.local.Identity().Cluster },
-		Leads:           n.leadsDirectory,
 		Now:             n.clusterTime,
 		CertificateKeys: n.acme.DescribeKeys,
 		Dial:            n.dialAddress,

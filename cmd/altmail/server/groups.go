@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -137,16 +136,10 @@ func (n *Node) clusterTime() time.Time {
 	return n.clock.now()
 }
 
-// otherMembers lists the other members of a group.
-func (n *Node) otherMembers(g cluster.GroupID) []cluster.NodeID {
-	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })
-}
+// listOthers and listVoters let the body store ask n.node, which is created after it.
+func (n *Node) listOthers(g cluster.GroupID) []cluster.NodeID { return n.node.Others(g) }
 
-// listVoters returns the voters of a group. The stores get it before n.node exists.
 func (n *Node) listVoters(g cluster.GroupID) cluster.Voters { return n.node.Voters(g) }
-
-// listOtherNodes lists the other members of the cluster.
-func (n *Node) listOtherNodes() []cluster.NodeID { return n.otherMembers(cluster.Directory) }
 
 // isSick reports whether a majority finds a node much slower than the others, or silent.
 func (n *Node) isSick(id cluster.NodeID) bool { return n.node.Verdict().Sick[id] != "" }
@@ -161,7 +154,4 @@ func (n *Node) listFormingGroups() []cluster.GroupID {
 	return groups
 }
 
-func (n *Node) leadsDirectory() bool {
-	g, ok := n.node.Group(cluster.Directory)
-	return ok && g.IsLeader()
-}
+func (n *Node) leadsDirectory() bool { return cluster.LeadsDirectory(n.node) }

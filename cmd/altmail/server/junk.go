@@ -71,7 +71,7 @@ func (n *Node) newJudge(settings *config.Config) (*junk.Judge, error) {
 		Greylist:   time.Duration(c.Greylist),
 		Secret:     n.indexKey,
 		Peers:      n.port,
-		Others:     n.listOtherNodes,
+		Groups:     n.node,
 		Builtin:    c.Builtin,
 		Bounces:    c.Bounces,
 
@@ -149,7 +149,7 @@ func (n *Node) newTrainer(c controller) *junk.Trainer {
 	return junk.NewTrainer(junk.TrainerConfig{
 		Lookup:      n.lookup,
 		Feed:        n.feed,
-		Groups:      n.node.Mail,
+		Groups:      n.node,
 		Log:         n.log,
 		Now:         time.Now,
 		EraseWithin: n.eraseWithin,

@@ -163,7 +163,6 @@ func (n *Node) createMailAPI() error {
 		Groups:      n.node,
 		Directory:   dir,
 		Mail:        n.states.Mail,
-		Members:     n.otherMembers,
 		Peers:       n.port,
 		VerifyState: n.verifyState,
 		EraseWithin: n.eraseWithin,
@@ -185,8 +184,6 @@ func (n *Node) createMailAPI() error {
 	})
 	n.commit = commit.New(commit.Config{
 		Groups:       n.node,
-		Members:      n.otherMembers,
-		Voters:       n.listVoters,
 		Bodies:       n.offload,
 		Lookup:       n.lookup,
 		Ring:         n.ring,
@@ -202,18 +199,18 @@ func (n *Node) createMailAPI() error {
 	})
 	n.offload.Connect(n.lookup, n.commit)
 	n.trace = trace.New(trace.Config{
-		Lookup:  n.lookup,
-		Commit:  n.commit,
-		Log:     n.log,
-		Now:     n.clock.now,
-		Peers:   n.port,
-		Members: n.listOtherNodes,
+		Lookup: n.lookup,
+		Commit: n.commit,
+		Log:    n.log,
+		Now:    n.clock.now,
+		Peers:  n.port,
+		Groups: n.node,
 	})
 	n.audit = n.commit.NewAudit(audit.Config{
-		Self:    n.port.Self(),
-		Ring:    n.ring,
-		Peers:   n.port,
-		Members: n.listOtherNodes,
+		Self:   n.port.Self(),
+		Ring:   n.ring,
+		Peers:  n.port,
+		Groups: n.node,
 	})
 	return nil
 }
@@ -292,7 +289,7 @@ func (n *Node) createKeyServices() error {
 		Members: store,
 		Peers:   n.port,
 		Log:     n.log,
-		Leads:   n.leadsDirectory,
+		Groups:  n.node,
 		Local:   n.unlock.Describe,
 	})
 	n.backup = n.newBackup(id, n.states.Directory())

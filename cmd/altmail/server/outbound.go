@@ -86,7 +86,7 @@ func (n *Node) createSender() error {
 		Brand:      n.describeBrand,
 		Lookup:     n.lookup,
 		Commit:     n.commit,
-		Groups:     n.node.Mail,
+		Groups:     n.node,
 		Self:       n.port.Self(),
 		Host:       n.cfg.Host(),
 		HelloNames: []string{file.HelloIPv4, file.HelloIPv6},
@@ -186,7 +186,7 @@ const downAfter = 15 * time.Second
 // listOthersUp returns the other members that this node hears, and that can commit their attempts.
 // After its own start, it gives them time to be heard.
 func (n *Node) listOthersUp() []cluster.NodeID {
-	return slices.DeleteFunc(n.otherMembers(cluster.Directory), func(id cluster.NodeID) bool {
+	return slices.DeleteFunc(slices.Clone(n.node.Others(cluster.Directory)), func(id cluster.NodeID) bool {
 		silence := min(time.Since(n.sender.started), time.Since(n.port.Peer(id).LastContact))
 		return max(silence, n.node.Verdict().Stalled[id]) > downAfter
 	})

@@ -70,10 +70,10 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 	}
 	n.auth.ExpectsLeader = n.hearsMajority
 	n.auth.WantsScram = func() bool { return n.currentConfig().Login.OfferSCRAM }
-	n.sharer = n.auth.NewSharer(n.port, n.listOtherNodes, isPeerAbsent)
+	n.sharer = n.auth.NewSharer(n.port, n.node, isPeerAbsent)
 	fakeSecret := sha256.Sum256(append([]byte("altmail unknown logins"), n.indexKey...))
 	n.sasl = &sasl.Options{Auth: n.auth, FakeSecret: fakeSecret}
-	n.throttle = auth.NewSharedThrottle(n.indexKey, n.port, n.listOtherNodes)
+	n.throttle = auth.NewSharedThrottle(n.indexKey, n.port, n.node)
 	n.throttle.LoginAddress = n.lookup.LoginAddress
 	n.settings.Follow(func(cfg *config.Config) error {
 		networks, err := cfg.Login.TrustedPrefixes()
@@ -125,11 +125,11 @@ func (n *Node) createSessions() error {
 		Brand:       n.describeBrand,
 	}
 	n.clients = session.NewCluster(session.ClusterConfig{
-		Self:    n.port.Self(),
-		Server:  n.conns,
-		Kicked:  n.auth.ForgetPassword,
-		Peers:   n.port,
-		Members: n.listOtherNodes,
+		Self:   n.port.Self(),
+		Server: n.conns,
+		Kicked: n.auth.ForgetPassword,
+		Peers:  n.port,
+		Groups: n.node,
 	})
 	return nil
 }

@@ -82,7 +82,7 @@ func (n *Node) openBodies() error {
 		Fatal:       n.die,
 		Live:        n.states,
 		Peers:       n.port,
-		Members:     n.otherMembers,
+		Members:     n.listOthers,
 		Voters:      n.listVoters,
 		IsSick:      n.isSick,
 		Logger:      n.log,

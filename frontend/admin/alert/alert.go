@@ -90,10 +90,10 @@ type Outage struct {
 type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
+	Groups cluster.Groups
 	// Contact returns the address to mail, or "".
 	Contact func() string
 	Status  func(context.Context) (Status, error)
-	Leads   func() bool
 	// Queue queues a mail, once for each Mail.Op. After an error other than
 	// cluster.ErrUnavailable, it is not queued.
 	Queue func(ctx context.Context, to string, m *Mail) error
@@ -189,7 +189,7 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 }
 
 func (m *Mailer) isSender(status Status) bool {
-	return m.Leads() || status.hasBrokenMailer(status.Leader)
+	return cluster.LeadsDirectory(m.Groups) || status.hasBrokenMailer(status.Leader)
 }
 
 // readState reads a record that holds a state. A damaged one counts as empty, so its open lines are

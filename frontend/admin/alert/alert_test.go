@@ -43,7 +43,7 @@ func newWorld(t *testing.T) *world {
 		w.configs[i] = Config{
 			Lookup: store.Lookup, Commit: store.Commit,
 			Contact: func() string { return "op@example.org" },
-			Leads:   func() bool { return w.leader == i },
+			Groups:  &storetest.Neighbors{Groups: store, Leads: func() bool { return w.leader == i }},
 			Status: func(context.Context) (Status, error) {
 				s := w.status
 				if i == 0 && w.cutOff != nil {

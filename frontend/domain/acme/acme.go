@@ -21,6 +21,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/domain/zone"
@@ -62,8 +63,7 @@ type Config struct {
 	Describe func() Node
 	// Members returns the id of each member, and whether this node hears from it.
 	Members func() (map[string]bool, error)
-	// Leads reports whether this node leads the directory.
-	Leads func() bool
+	Groups  cluster.Groups
 	// StolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
 	StolenEpoch func() (uint32, error)
 
@@ -143,7 +143,7 @@ func (m *Manager) runRound(ctx context.Context) error {
 	if active || hasFile {
 		err = m.publishNode(ctx)
 	}
-	leads := active && m.cfg.Leads()
+	leads := active && cluster.LeadsDirectory(m.cfg.Groups)
 	l := m.leading
 	if l != nil && (!leads || l.ctx.Err() != nil || l.isObsolete(s, st)) {
 		m.StopOrders()

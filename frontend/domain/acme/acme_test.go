@@ -72,7 +72,8 @@ func newWorld(t *testing.T, plain bool) *world {
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
 	var err error
 	w.Manager, err = New(Config{
-		Lookup: w.stack.Lookup, Commit: w.stack.Commit, Ring: w.stack.Ring, Log: log, Self: "a", Leads: w.running.Load,
+		Lookup: w.stack.Lookup, Commit: w.stack.Commit, Ring: w.stack.Ring, Log: log, Self: "a",
+		Groups: &storetest.Neighbors{Groups: w.stack, Leads: w.running.Load},
 		Settings: func() Settings {
 			extra, _ := w.extra.Load().([]string)
 			return Settings{

@@ -168,7 +168,13 @@ func (p peer) probePort(ctx context.Context, addr netip.Addr) error {
 	return ctx.Err()
 }
 
-func (p peer) listOthers() (others []cluster.NodeID) {
+// peerGroups is the view of a peer. A Watcher asks it only for the other nodes.
+type peerGroups struct {
+	cluster.Groups
+	peer
+}
+
+func (p peerGroups) Others(cluster.GroupID) (others []cluster.NodeID) {
 	for i := range p.watchers {
 		if i != p.self {
 			others = append(others, makeID(i))
@@ -190,7 +196,7 @@ func startSimulation(t *testing.T, c Cluster, published map[string]bool) *simula
 		isServing := func() bool { return !slices.Contains(s.readFaults().closed, i) }
 		s.watchers = append(s.watchers, NewWatcher(Config{
 			Peers:     p,
-			Others:    p.listOthers,
+			Groups:    peerGroups{peer: p},
 			IsServing: isServing,
 			Probe:     p.probePort,
 		}))

@@ -22,9 +22,8 @@ const (
 
 // Config connects a Watcher to its node.
 type Config struct {
-	Peers cluster.Peers
-	// Others returns the other members.
-	Others func() []cluster.NodeID
+	Peers  cluster.Peers
+	Groups cluster.Groups
 	// IsServing reports whether this node's mail ports are open.
 	IsServing func() bool
 	// Probe connects to the mail port at an address. If it is nil, this node makes no probes.
@@ -123,7 +122,7 @@ func (w *Watcher) Observe(ctx context.Context, c Cluster) {
 
 // collectViews returns the view of each other node that answers.
 func (w *Watcher) collectViews(ctx context.Context) map[string]view {
-	others := w.cfg.Others()
+	others := w.cfg.Groups.Others(cluster.Directory)
 	replies := make([]view, len(others))
 	errs := make([]error, len(others))
 	var calls boundary.Group

@@ -125,7 +125,7 @@ type world struct {
 	isDeposed    bool
 	isCutOff     bool // from the primary
 	missedDials  int
-	others       []cluster.NodeID
+	groups       storetest.Neighbors
 	now          time.Time
 }
 
@@ -164,6 +164,7 @@ var generatePair = sync.OnceValues(func() (*sign.Pair, error) { return sign.NewP
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, store: storetest.New(t), secondary: dnstest.Start(t, ""), incarnation: "first", now: time.Unix(1e9, 0)}
 	w.provider = domain.Provider{Domain: provider, MailHost: mailHost, MTASTS: "enforce"}
+	w.groups = storetest.Neighbors{Groups: w.store, Leads: func() bool { return !w.isDeposed }}
 	w.report.Health = map[string]failover.Health{}
 	isForbidden := func(a netip.Addr) bool { return !a.IsLoopback() }
 	domains := &domain.Service{
@@ -181,11 +182,10 @@ func newWorld(t *testing.T) *world {
 		Observer:        w,
 		Log:             slog.New(slog.DiscardHandler),
 		Incarnation:     func() string { return w.incarnation },
-		Leads:           func() bool { return !w.isDeposed },
 		Now:             func() time.Time { return w.now },
 		CertificateKeys: func(context.Context) (domain.Certificates, error) { return w.certificates, nil },
 		Peers:           w,
-		Others:          func() []cluster.NodeID { return w.others },
+		Groups:          &w.groups,
 		Dial:            w.dialFromLeader,
 		DNS: func() (zone.Client, error) {
 			resolver, err := domains.Resolver()

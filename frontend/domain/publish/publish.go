@@ -53,12 +53,9 @@ type Config struct {
 	Observer Observer
 	Log      *slog.Logger
 	Peers    cluster.Peers
-	// Others returns the other members.
-	Others func() []cluster.NodeID
+	Groups   cluster.Groups
 	// Incarnation returns the cluster's id, which changes with a restore or recovery.
 	Incarnation func() string
-	// Leads reports whether this node leads the directory.
-	Leads func() bool
 	// Now returns the cluster's time, which is comparable between nodes.
 	Now func() time.Time
 	// CertificateKeys returns the keys for TLSA records.
@@ -171,7 +168,7 @@ func (p *Publisher) applyChanges(ctx context.Context, st state, part string, cha
 	if err != nil {
 		return errors.Join(errNotWriter, err)
 	}
-	if now.Version != st.Version || !p.isActive(now) || !p.cfg.Leads() {
+	if now.Version != st.Version || !p.isActive(now) || !cluster.LeadsDirectory(p.cfg.Groups) {
 		return errNotWriter
 	}
 	if err := p.newPrimary(st).Apply(ctx, st.Zones[part], changes...); err != nil {

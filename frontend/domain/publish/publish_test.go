@@ -97,10 +97,10 @@ func TestLeaderMissesPrimary(t *testing.T) {
 	w := newWorld(t)
 	w.isCutOff = true
 	w.setState("1", failover.Blocked)
-	w.others = []cluster.NodeID{{2}}
+	w.groups.Nodes = []cluster.NodeID{{2}}
 	w.expectError(w.stepAddresses(), "no route")
 
-	w.others = []cluster.NodeID{{2}, {3}}
+	w.groups.Nodes = []cluster.NodeID{{2}, {3}}
 	w.missedDials = 0
 	testkit.NoError(t, w.stepAddresses())
 	w.expectHosts("2", "3")
@@ -111,7 +111,7 @@ func TestLeaderMissesPrimary(t *testing.T) {
 	w.expectError(err, "no route") // the other nodes would test the former primary
 
 	w.isCutOff = false
-	w.others = nil
+	w.groups.Nodes = nil
 	testkit.NoError(t, w.stepAddresses())
 	w.incarnation = "restored"
 	_, err = w.serveRelay(t.Context(), cluster.NodeID{2}, nil)

@@ -56,7 +56,7 @@ func (p *Publisher) sendMessage(ctx context.Context, to netip.AddrPort, message 
 func (p *Publisher) relayMessage(ctx context.Context, message []byte) (reply []byte, ok bool) {
 	health := p.cfg.Observer.ReadReport().Health
 	isSilent := func(id cluster.NodeID) bool { return health[id.String()].State == failover.Silent }
-	for _, node := range slices.DeleteFunc(slices.Clone(p.cfg.Others()), isSilent) {
+	for _, node := range slices.DeleteFunc(slices.Clone(p.cfg.Groups.Others(cluster.Directory)), isSilent) {
 		reply, err := p.callRelay(ctx, node, message)
 		if err == nil {
 			return reply, true

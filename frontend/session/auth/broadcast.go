@@ -48,7 +48,7 @@ var errEvents = errors.New("malformed message of a throttle")
 // one is in flight.
 type sharing struct {
 	peers  cluster.Peers
-	others func() []cluster.NodeID
+	groups cluster.Groups
 
 	mu      sync.Mutex
 	pending []event
@@ -106,7 +106,7 @@ func (s *sharing) broadcast(events []event) {
 	ctx, cancel := context.WithTimeout(context.Background(), shareWait)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, id := range s.others() {
+	for _, id := range s.groups.Others(cluster.Directory) {
 		wg.Go(func() {
 			// A node that misses the events still counts the failures that it sees itself.
 			_, _ = s.peers.Call(ctx, id, cluster.MethodThrottle, msg)

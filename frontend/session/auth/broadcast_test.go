@@ -17,6 +17,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // fabric joins throttles as nodes of one cluster.
@@ -66,7 +67,7 @@ func newFabric(n int) (*fabric, []*Throttle) {
 				others = append(others, node(j))
 			}
 		}
-		ths[i] = NewSharedThrottle(nil, &port{f, node(i)}, func() []cluster.NodeID { return others })
+		ths[i] = NewSharedThrottle(nil, &port{f, node(i)}, &storetest.Neighbors{Nodes: others})
 	}
 	return f, ths
 }

@@ -115,15 +115,15 @@ func (t *verifiedTable) finishBatch(o *outbox, batch []verified, isDelivered boo
 type Sharer struct {
 	table    *verifiedTable
 	peers    cluster.Peers
-	others   func() []cluster.NodeID
+	groups   cluster.Groups
 	isAbsent func(error) bool
 	process  uint64 // random, so that the other nodes notice a restart
 }
 
 // NewSharer starts to take the passwords of other nodes. SendPasswords is to run as a job. isAbsent
 // recognizes the errors of calls to a node that is down or behind.
-func (a *Authenticator) NewSharer(peers cluster.Peers, others func() []cluster.NodeID, isAbsent func(error) bool) *Sharer {
-	s := &Sharer{table: a.verified, peers: peers, others: others, isAbsent: isAbsent, process: rand.Uint64()}
+func (a *Authenticator) NewSharer(peers cluster.Peers, groups cluster.Groups, isAbsent func(error) bool) *Sharer {
+	s := &Sharer{table: a.verified, peers: peers, groups: groups, isAbsent: isAbsent, process: rand.Uint64()}
 	peers.Handle(cluster.MethodLogins, s.receivePasswords)
 	return s
 }
@@ -134,7 +134,7 @@ func (s *Sharer) Wakeups() <-chan struct{} { return s.table.wake }
 // SendPasswords sends each node what it lacks. A node that does not answer is no error, and gets it
 // in a later call.
 func (s *Sharer) SendPasswords(ctx context.Context) error {
-	nodes := s.others()
+	nodes := s.groups.Others(cluster.Directory)
 	s.table.followMembers(nodes)
 	errs := make([]error, len(nodes))
 	var calls boundary.Group

@@ -62,7 +62,7 @@ func (c *trio) restartNode(i int) {
 	c.nodes[i] = a
 	others := []cluster.NodeID{node((i + 1) % 3), node((i + 2) % 3)}
 	isAbsent := func(err error) bool { return errors.Is(err, cluster.ErrStopped) }
-	c.sharers[i] = a.NewSharer(trioPort{c: c, self: i}, func() []cluster.NodeID { return others }, isAbsent)
+	c.sharers[i] = a.NewSharer(trioPort{c: c, self: i}, &storetest.Neighbors{Nodes: others}, isAbsent)
 }
 
 func (c *trio) exchangePasswords() {

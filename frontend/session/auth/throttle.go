@@ -112,9 +112,9 @@ func NewThrottle(secret []byte) *Throttle {
 
 // NewSharedThrottle returns an empty Throttle that counts together with those of
 // the other nodes. All nodes must use the same secret.
-func NewSharedThrottle(secret []byte, peers cluster.Peers, others func() []cluster.NodeID) *Throttle {
+func NewSharedThrottle(secret []byte, peers cluster.Peers, groups cluster.Groups) *Throttle {
 	t := NewThrottle(secret)
-	t.share = &sharing{peers: peers, others: others}
+	t.share = &sharing{peers: peers, groups: groups}
 	peers.Handle(cluster.MethodThrottle, t.receiveEvents)
 	return t
 }
@@ -250,7 +250,7 @@ func (t *Throttle) attemptWeight() int64 {
 	if t.share == nil {
 		return 1
 	}
-	return min(int64(len(t.share.others()))+1, maxAttempts)
+	return min(int64(len(t.share.groups.Others(cluster.Directory)))+1, maxAttempts)
 }
 
 // admitAttempt pauses and then takes a turn of the client's site until done is called. The pause

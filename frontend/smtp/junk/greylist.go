@@ -113,7 +113,7 @@ func (g *greylist) hasWaited(ctx context.Context, client netip.Addr, from string
 	defer cancel()
 	request := encodeSightings(seen)
 	var wg boundary.Group
-	for _, id := range g.cfg.Others() {
+	for _, id := range g.cfg.Groups.Others(cluster.Directory) {
 		wg.Go(func() {
 			// A missing answer costs the sender at most one more delay.
 			reply, err := g.cfg.Peers.Call(ctx, id, cluster.MethodGreylist, request)

@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/mailauth"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // mesh connects nodes. A node without a handler does not answer.
@@ -35,7 +36,7 @@ func (p peer) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method, req
 // start starts node 0, 1 or 2 without any memory.
 func (m mesh) start(n byte) *greylist {
 	return newGreylist(Config{Greylist: 5 * time.Minute, Secret: []byte("secret"), Peers: peer{m, cluster.NodeID{n}},
-		Others: func() []cluster.NodeID { return []cluster.NodeID{{(n + 1) % 3}, {(n + 2) % 3}} }})
+		Groups: &storetest.Neighbors{Nodes: []cluster.NodeID{{(n + 1) % 3}, {(n + 2) % 3}}}})
 }
 
 func TestGreylist(t *testing.T) {
@@ -79,7 +80,7 @@ func TestGreylist(t *testing.T) {
 func TestOnlySuspiciousSendersWait(t *testing.T) {
 	w := newWorld(t)
 	j := w.judge(func(c *Config) {
-		c.Greylist, c.Peers, c.Others = time.Hour, peer{mesh: mesh{}}, func() []cluster.NodeID { return nil }
+		c.Greylist, c.Peers, c.Groups = time.Hour, peer{mesh: mesh{}}, &storetest.Neighbors{}
 	})
 	w.expect("unauthenticated", j, letter(friend, mailauth.Result{}, w.bo), Outcome{})
 	w.expect("authenticated", j, letter(friend, mailauth.Result{Authenticated: true, ReverseDNS: nameless}, w.bo), Outcome{})

@@ -94,7 +94,7 @@ type Config struct {
 	Greylist time.Duration
 	Secret   []byte // the same on all nodes
 	Peers    cluster.Peers
-	Others   func() []cluster.NodeID
+	Groups   cluster.Groups
 
 	Builtin bool // judge by SPF, DKIM, DMARC and reverse DNS
 	Bounces bool // match delivery status notifications to sent mail

@@ -24,7 +24,7 @@ func (t *Trainer) findRenewalInterval() time.Duration {
 }
 
 func (t *Trainer) isRenewalDue() bool {
-	if t.current == nil || t.current.groups != len(t.cfg.Groups()) {
+	if t.current == nil || t.current.groups != len(t.cfg.Groups.Mail()) {
 		return true
 	}
 	age := t.cfg.Now().Sub(t.current.begun)
@@ -50,7 +50,7 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 	limit := time.AfterFunc(t.refillDeadline.Sub(t.cfg.Now()), t.mail.release)
 	defer limit.Stop()
 
-	groups := t.cfg.Groups()
+	groups := t.cfg.Groups.Mail()
 	isCurrent := t.syncGroups(ctx, groups)
 	examined, err := t.cfg.Lookup.ListModSeqs()
 	if err != nil {

@@ -68,7 +68,7 @@ func findFairShare(sample []lesson) int {
 // into or out of Junk come first, because most others may be dormant.
 func (t *Trainer) orderAccounts(all map[mailstore.AccountID]mailstore.ModSeq) ([]mailstore.AccountID, error) {
 	hasMoved := map[mailstore.AccountID]bool{}
-	for _, g := range t.cfg.Groups() {
+	for _, g := range t.cfg.Groups.Mail() {
 		moves, err := t.finder.moves.readGroup(t.cfg.Lookup, g)
 		if err != nil {
 			return nil, err

@@ -35,7 +35,7 @@ const (
 type TrainerConfig struct {
 	Lookup *lookup.Reader
 	Feed   *change.Feed
-	Groups func() []cluster.GroupID
+	Groups cluster.Groups
 	Log    *slog.Logger
 	Now    func() time.Time
 	// EraseWithin returns the time within which the classifier must forget deleted mail.

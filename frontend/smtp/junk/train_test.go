@@ -39,7 +39,7 @@ func newSchool(t *testing.T, rspamd *fakeController) *school {
 
 func (s *school) restartNode() {
 	s.trainer = NewTrainer(TrainerConfig{
-		Lookup: s.Lookup, Feed: s.Feed, Groups: s.Mail, Log: slog.New(slog.DiscardHandler), Now: s.Now,
+		Lookup: s.Lookup, Feed: s.Feed, Groups: s, Log: slog.New(slog.DiscardHandler), Now: s.Now,
 		EraseWithin: func() time.Duration { return eraseWithin }, Controller: s.address, Password: "secret",
 	})
 	s.Cleanup(s.trainer.Close)
@@ -479,9 +479,9 @@ func TestSampleWaitsForAllMail(t *testing.T) {
 	s.Unavailable(false)
 
 	// A joining node gets its mail groups after the directory.
-	s.trainer.cfg.Groups = func() []cluster.GroupID { return nil }
+	s.trainer.cfg.Groups = noMailGroups{}
 	s.train()
-	s.trainer.cfg.Groups = s.Mail
+	s.trainer.cfg.Groups = s.Stack
 	s.expectCounts(0, 1)
 	if got := s.trainer.Stats().Renewals; got != 2 {
 		t.Errorf("%d renewals", got)
@@ -567,3 +567,8 @@ func TestOldestLessonsAreDropped(t *testing.T) {
 		t.Errorf("the oldest lesson has number %d", numbers[0])
 	}
 }
+
+// noMailGroups is the view of a node whose mail groups have not started yet.
+type noMailGroups struct{ cluster.Groups }
+
+func (noMailGroups) Mail() []cluster.GroupID { return nil }

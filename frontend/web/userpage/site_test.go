@@ -66,7 +66,7 @@ func newSite(t *testing.T) *site {
 	s.provider.Name = "example.org"
 	s.AddAccount(anna, password)
 	s.AddAccount(bo, password)
-	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }})
+	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Groups: s.Stack})
 	cfg := provisiontest.NewConfig(s.Stack)
 	cfg.Clients = clients
 	cfg.Log = log

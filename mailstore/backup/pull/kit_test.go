@@ -63,6 +63,14 @@ type kit struct {
 	members wire.Members
 }
 
+// lateGroups returns each group as a late one.
+type lateGroups struct{ *kit }
+
+func (l lateGroups) Group(id cluster.GroupID) (cluster.Group, bool) {
+	g, ok := l.kit.Group(id)
+	return late{g, l.kit}, ok
+}
+
 // late is a group whose state catches up when it is waited for.
 type late struct {
 	cluster.Group
@@ -99,11 +107,7 @@ func newKit(t testing.TB) *kit {
 	testkit.NoError(t, k.Ring.SetIdentity(der, cert))
 	k.ca = pki.Fingerprint(ca.Cert().Raw)
 	k.server = source.New(source.Config{
-		Cluster: clusterID, Node: node, CACert: ca.Cert().Raw, Ring: k.Ring, Groups: k.Mail,
-		Group: func(g cluster.GroupID) (cluster.Group, bool) {
-			x, ok := k.Group(g)
-			return late{x, k}, ok
-		},
+		Cluster: clusterID, Node: node, CACert: ca.Cert().Raw, Ring: k.Ring, Groups: lateGroups{k},
 		Machine: func(g cluster.GroupID) (source.Machine, bool) {
 			if k.beforeView != nil {
 				k.beforeView()

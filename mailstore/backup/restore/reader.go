@@ -295,6 +295,8 @@ type still struct{}
 
 func (still) Group(cluster.GroupID) (cluster.Group, bool) { return still{}, true }
 func (still) Mail() []cluster.GroupID                     { return nil }
+func (still) Others(cluster.GroupID) []cluster.NodeID     { return nil }
+func (still) Voters(cluster.GroupID) cluster.Voters       { return cluster.Voters{} }
 func (still) ID() cluster.GroupID                         { return cluster.Directory }
 func (still) ReadIndex(context.Context) error             { return nil }
 func (still) WaitApplied(context.Context, uint64) error   { return nil }

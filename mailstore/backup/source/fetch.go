@@ -76,7 +76,7 @@ func (s *Server) findBody(
 	if err != nil || b.live {
 		return b, err
 	}
-	for _, group := range s.c.Groups() {
+	for _, group := range s.c.Groups.Mail() {
 		other, err := s.findBodyIn(ctx, group, id, synced)
 		if err != nil || other.live {
 			return other, err

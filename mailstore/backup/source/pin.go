@@ -60,7 +60,7 @@ func (s *Server) replaceMailViews(ctx context.Context, x *session) (map[handoffK
 	if err != nil {
 		return nil, err
 	}
-	groups := s.c.Groups()
+	groups := s.c.Groups.Mail()
 	for _, id := range groups {
 		err := s.syncGroup(ctx, id)
 		if err != nil {
@@ -139,7 +139,7 @@ func (s *Server) pinGroup(id cluster.GroupID) (*pinned, error) {
 
 // syncGroup waits until this node has applied all of a group's acknowledged changes.
 func (s *Server) syncGroup(ctx context.Context, id cluster.GroupID) error {
-	g, ok := s.c.Group(id)
+	g, ok := s.c.Groups.Group(id)
 	if !ok {
 		return notHere(id)
 	}

@@ -68,9 +68,7 @@ type Config struct {
 	Name    string // of the node
 	CACert  []byte // DER
 	Ring    Ring
-	// Groups lists the mail groups on this node.
-	Groups  func() []cluster.GroupID
-	Group   func(cluster.GroupID) (cluster.Group, bool)
+	Groups  cluster.Groups
 	Machine func(cluster.GroupID) (Machine, bool)
 	Bodies  Bodies
 	// FindBody returns a body if the state refers to it, wherever it is. An offloaded body never
@@ -327,8 +325,8 @@ func writeJSON(w http.ResponseWriter, v any) error {
 
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.BackupGrant) error {
 	st := wire.Status{Cluster: s.c.Cluster, Node: s.c.Node.String(), Complete: true, Members: s.c.Members().Nodes}
-	for _, g := range append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...) {
-		if x, ok := s.c.Group(g); ok && x.IsLeader() {
+	for _, g := range append([]cluster.GroupID{cluster.Directory}, s.c.Groups.Mail()...) {
+		if x, ok := s.c.Groups.Group(g); ok && x.IsLeader() {
 			st.Leads++
 		}
 		if g != cluster.Directory && !s.c.Complete(g) {

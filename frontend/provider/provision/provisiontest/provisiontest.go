@@ -26,9 +26,9 @@ func NewConfig(store *storetest.Stack) provision.Config {
 		Lookup: store.Lookup,
 		Commit: store.Commit,
 		Clients: session.NewCluster(session.ClusterConfig{
-			Server:  noSessions{},
-			Peers:   noPeers{},
-			Members: func() []cluster.NodeID { return nil },
+			Server: noSessions{},
+			Peers:  noPeers{},
+			Groups: store,
 		}),
 		Domains: &domain.Service{Lookup: store.Lookup, Commit: store.Commit},
 		Sieve:   delivery.New(delivery.Config{Lookup: store.Lookup}),
