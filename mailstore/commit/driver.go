@@ -130,7 +130,7 @@ func (r *Driver) isLeader(id cluster.GroupID) bool {
 // retryHandoffs repeats the deliveries that the group keeps for others and reports
 // whether there are more. A group that does not answer is asked once a round.
 func (r *Driver) retryHandoffs(ctx context.Context, id cluster.GroupID) (more bool, err error) {
-	m, ok := r.writer.cfg.Mail(id)
+	m, ok := r.writer.cfg.States.Mail(id)
 	if !ok {
 		return false, nil
 	}
@@ -295,7 +295,7 @@ var errBodyLost = errors.New("the message body is lost")
 
 // isBodyLost reports whether a group has recorded that a body is nowhere any more.
 func (r *Driver) isBodyLost(g cluster.GroupID, id cluster.BodyID) bool {
-	m, ok := r.writer.cfg.Mail(g)
+	m, ok := r.writer.cfg.States.Mail(g)
 	if !ok {
 		return false
 	}
@@ -359,7 +359,7 @@ func (r *Driver) needsPurge(id cluster.GroupID) (needed bool, err error) {
 		defer func() { err = errors.Join(err, rd.Close()) }()
 		return rd.NeedsPurge()
 	}
-	m, ok := r.writer.cfg.Mail(id)
+	m, ok := r.writer.cfg.States.Mail(id)
 	if !ok {
 		return false, nil
 	}

@@ -33,7 +33,7 @@ func TestLargeMessage(t *testing.T) {
 	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Hour})
 	a := s.Account("anna@example.org", "pw")
 	writer := commit.New(commit.Config{
-		Groups: s, Bodies: slowBodies{s.Bodies}, Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState, Now: s.Now,
+		Groups: s, Bodies: slowBodies{s.Bodies}, Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), States: s.States, Now: s.Now,
 	})
 	defer writer.Close()
 	m := message("large", 0)

@@ -157,7 +157,7 @@ func (r *Driver) finishPendingChanges(ctx context.Context, now time.Time) error 
 		if p.Status == lookup.Closed {
 			return time.Time{}, nil
 		}
-		m, ok := r.writer.cfg.Mail(p.Group)
+		m, ok := r.writer.cfg.States.Mail(p.Group)
 		if !ok { // this node is about to open the group
 			return now, nil
 		}

@@ -48,7 +48,7 @@ func (w *Writer) readPreservation(ctx context.Context, row *directory.AccountRow
 	if err := w.cfg.Lookup.Sync(ctx, row.Group); err != nil {
 		return state.PreservationRow{}, err
 	}
-	m, ok := w.cfg.Mail(row.Group)
+	m, ok := w.cfg.States.Mail(row.Group)
 	if !ok {
 		return state.PreservationRow{}, fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, row.Group)
 	}

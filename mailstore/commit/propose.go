@@ -141,7 +141,7 @@ func (w *Writer) featureLevel(g cluster.GroupID) uint32 {
 	if g == cluster.Directory {
 		return w.cfg.Directory.Level()
 	}
-	if m, ok := w.cfg.Mail(g); ok {
+	if m, ok := w.cfg.States.Mail(g); ok {
 		return m.Level()
 	}
 	return 0

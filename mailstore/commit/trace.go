@@ -261,7 +261,7 @@ func (w *Writer) proposeEvents(
 // expireTrace removes one batch of old events, and reports whether more remain.
 func (r *Driver) expireTrace(ctx context.Context, g cluster.GroupID) (more bool, err error) {
 	w := r.writer
-	m, ok := w.cfg.Mail(g)
+	m, ok := w.cfg.States.Mail(g)
 	now := w.cfg.Now()
 	if !ok || w.cfg.TraceFor == nil || now.Sub(r.expiredNothing).Abs() < time.Minute {
 		return false, nil

@@ -86,7 +86,7 @@ func TestLargeMessageWaitsForNoJoiningNode(t *testing.T) {
 	openPeerStore(t, testPeers{working, handlers})
 	s := storetest.New(t)
 	writer := commit.New(commit.Config{
-		Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState, Now: s.Now,
+		Lookup: s.Lookup, Ring: s.Ring, Directory: s.Directory(), States: s.States, Now: s.Now,
 		Bodies: pushedBodies{s.Bodies, openPeerStore(t, testPeers{self, handlers})},
 		Groups: &growingGroups{
 			Neighbors: storetest.Neighbors{Groups: s, Nodes: []cluster.NodeID{working, silent, joining}},

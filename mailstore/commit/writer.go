@@ -14,8 +14,8 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Bodies stores sealed bodies. *body.Store implements it.
@@ -40,9 +40,9 @@ type Config struct {
 	Bodies Bodies
 	Lookup *lookup.Reader
 	Ring   Ring
-	// Directory and Mail are the states on this node.
+	// Directory is the state of the directory on this node, and States has those of the mail groups.
 	Directory *directory.Machine
-	Mail      func(cluster.GroupID) (*state.Mail, bool)
+	States    *states.Set
 	Logger    *slog.Logger
 	// Timeout is how long a caller without a deadline waits. Default: 5 s. Messages have a
 	// second more for each MiB, where there is a majority, counted from their last progress.
@@ -139,7 +139,7 @@ func (w *Writer) stateTime(g cluster.GroupID) uint64 {
 	if g == cluster.Directory {
 		return w.cfg.Directory.Time()
 	}
-	m, ok := w.cfg.Mail(g)
+	m, ok := w.cfg.States.Mail(g)
 	if !ok {
 		return 0
 	}

@@ -56,7 +56,7 @@ func (e *Entry) Open(ctx context.Context) (*Body, error) {
 }
 
 func (r *Reader) mailState(g cluster.GroupID) (*state.Mail, error) {
-	m, ok := r.cfg.Mail(g)
+	m, ok := r.cfg.States.Mail(g)
 	if !ok {
 		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, g)
 	}
@@ -69,7 +69,7 @@ func (r *Reader) Time(g cluster.GroupID) uint64 {
 	if g == cluster.Directory {
 		return r.cfg.Directory.Time()
 	}
-	if m, ok := r.cfg.Mail(g); ok {
+	if m, ok := r.cfg.States.Mail(g); ok {
 		return m.Time()
 	}
 	return 0

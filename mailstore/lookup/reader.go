@@ -17,8 +17,8 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/rowseal"
-	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Ring is the part of *keyring.Ring that this package uses.
@@ -38,9 +38,9 @@ type Config struct {
 	Bodies Bodies
 	// Search finds texts without opening bodies. If it is nil, every search opens the bodies.
 	Search Searcher
-	// Directory and Mail are the states on this node.
+	// Directory is the state of the directory on this node, and States has those of the mail groups.
 	Directory *directory.Machine
-	Mail      func(cluster.GroupID) (*state.Mail, bool)
+	States    *states.Set
 	// Accounts is how many accounts are kept open that no session uses.
 	// Default: 10,000 (about 2 KB each).
 	Accounts int
@@ -338,7 +338,7 @@ func (r *Reader) openAccount(snap *directory.Reader, row *directory.AccountRow) 
 
 // unwrapKeys opens an account's keys.
 func (r *Reader) unwrapKeys(snap *directory.Reader, row *directory.AccountRow) (*Account, error) {
-	mail, ok := r.cfg.Mail(row.Group)
+	mail, ok := r.cfg.States.Mail(row.Group)
 	if !ok {
 		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, row.Group)
 	}

@@ -114,7 +114,7 @@ func TestALaggingNodeCatchesUp(t *testing.T) {
 
 // startReader returns the read API of a node that has just started on the stack's state.
 func startReader(s *storetest.Stack) *lookup.Reader {
-	return lookup.New(lookup.Config{Groups: s, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState})
+	return lookup.New(lookup.Config{Groups: s, Ring: s.Ring, Directory: s.Directory(), States: s.States})
 }
 
 // After a power loss the directory can catch up before a mail group does. An account

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -39,11 +40,9 @@ func TestIndexedBeforeMail(t *testing.T) {
 	testkit.NoError(t, err)
 	empty, err := state.Open(db, a.Group())
 	testkit.NoError(t, err)
-	d := lookup.New(lookup.Config{
-		Ring:      s.Ring,
-		Directory: s.Directory(),
-		Mail:      func(cluster.GroupID) (*state.Mail, bool) { return empty, true },
-	})
+	behind := states.New(s.Directory())
+	behind.Add(empty)
+	d := lookup.New(lookup.Config{Ring: s.Ring, Directory: s.Directory(), States: behind})
 	if _, err := d.Indexed(nil).Account(t.Context(), a.ID()); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("got %v, want %v", err, cluster.ErrUnavailable)
 	}

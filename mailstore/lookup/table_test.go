@@ -149,7 +149,7 @@ func TestTableFollowsInstall(t *testing.T) {
 	statetest.NoError(t, setTerms(s, ids[0], lookup.Terms{Customer: "cus_0"}))
 	other := storetest.New(t)
 	other.AddAccount("gone@gone.example", "pw")
-	r := lookup.New(lookup.Config{Groups: s, Ring: s.Ring, Directory: other.Directory(), Mail: s.MailState})
+	r := lookup.New(lookup.Config{Groups: s, Ring: s.Ring, Directory: other.Directory(), States: s.States})
 	statetest.NoError(t, r.UpdateTable(ctx))
 	for _, id := range ids[:2] {
 		view, err := s.Directory().View()
@@ -192,7 +192,7 @@ func TestTableRecoversFromDamage(t *testing.T) {
 				}
 				return fault()
 			}}
-			r := lookup.New(lookup.Config{Groups: s, Ring: ring, Directory: s.Directory(), Mail: s.MailState})
+			r := lookup.New(lookup.Config{Groups: s, Ring: ring, Directory: s.Directory(), States: s.States})
 			found, err := r.FindCustomer(ctx, "cus_0")
 			statetest.NoError(t, err)
 			statetest.Equal(t, "whole accounts", found, ids[3:])
@@ -215,7 +215,7 @@ func TestAgendaFollowsLateRootKey(t *testing.T) {
 		statetest.NoError(t, setTerms(s, id, lookup.Terms{Plan: "basic"}))
 	}
 	ring := &faultyRing{s.Ring, func(mailstore.AccountID) error { return keyring.ErrNoEpoch }}
-	r := lookup.New(lookup.Config{Groups: s, Ring: ring, Directory: s.Directory(), Mail: s.MailState})
+	r := lookup.New(lookup.Config{Groups: s, Ring: ring, Directory: s.Directory(), States: s.States})
 	agenda := lookup.Agenda{Lookup: r}
 	defer agenda.Reset()
 	var whole []mailstore.AccountID

@@ -5,14 +5,13 @@ import (
 
 	"altmail.se/altmail/cluster"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Levels implements member.Levels over the states on this node.
 type Levels struct {
-	Store *Store
-	// Mail returns the state of a mail group, if this node hosts it.
-	Mail func(cluster.GroupID) (*state.Mail, bool)
+	Store  *Store
+	States *states.Set
 }
 
 // Level returns a group's feature level, or 0 if this node does not host it.
@@ -20,7 +19,7 @@ func (l Levels) Level(g cluster.GroupID) uint32 {
 	if g == cluster.Directory {
 		return l.Store.dir.Level()
 	}
-	if m, ok := l.Mail(g); ok {
+	if m, ok := l.States.Mail(g); ok {
 		return m.Level()
 	}
 	return 0
@@ -29,7 +28,7 @@ func (l Levels) Level(g cluster.GroupID) uint32 {
 // Raise commits a feature level to a group.
 func (l Levels) Raise(ctx context.Context, g cluster.GroupID, level uint32) error {
 	now := l.Store.dir.Time()
-	if m, ok := l.Mail(g); ok {
+	if m, ok := l.States.Mail(g); ok {
 		now = m.Time()
 	}
 	return l.Store.propose(ctx, g, now, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: level}}})

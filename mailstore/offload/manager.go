@@ -25,15 +25,16 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Config configures a Manager. All fields but Peers are required.
 type Config struct {
 	Store  *body.Store
 	Groups cluster.Groups
-	// Directory and Mail are the states on this node.
+	// Directory is the state of the directory on this node, and States has those of the mail groups.
 	Directory *directory.Machine
-	Mail      func(cluster.GroupID) (*state.Mail, bool)
+	States    *states.Set
 	Peers     cluster.Peers
 	// VerifyState recomputes a group's digest. A second member must confirm garbage (O5); in a
 	// cluster of one node, this check takes its place.
@@ -197,7 +198,7 @@ func (m *Manager) isLeader(id cluster.GroupID) bool {
 }
 
 func (m *Manager) findMail(g cluster.GroupID) (*state.Mail, error) {
-	mail, ok := m.cfg.Mail(g)
+	mail, ok := m.cfg.States.Mail(g)
 	if !ok {
 		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, g)
 	}
@@ -234,7 +235,7 @@ func runLed[W interface{ getWorker() *worker }](
 	var result job.Result
 	groups := job.NewBatch(ctx, "group", groupLimit)
 	for _, g := range m.cfg.Groups.Mail() {
-		mail, ok := m.cfg.Mail(g)
+		mail, ok := m.cfg.States.Mail(g)
 		if !ok || !m.isLeader(g) {
 			delete(workers, g)
 			continue

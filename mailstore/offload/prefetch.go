@@ -34,7 +34,7 @@ func (m *Manager) Prefetch(
 	if m.Has(g, id) {
 		return false, true
 	}
-	mail, ok := m.cfg.Mail(g)
+	mail, ok := m.cfg.States.Mail(g)
 	if !ok || m.isDown.Load() {
 		return false, false
 	}

@@ -29,6 +29,7 @@ import (
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // mailGroup is the only group on the network; the directory does not change
@@ -295,8 +296,10 @@ func (n *node) start() (err error) {
 		return err
 	}
 	groups := groups{p}
+	machines := states.New(p.dir)
+	machines.Add(p.mail)
 	p.look = lookup.New(lookup.Config{
-		Groups: groups, Ring: w.ring, Bodies: p.bodies, Directory: p.dir, Mail: groups.mail,
+		Groups: groups, Ring: w.ring, Bodies: p.bodies, Directory: p.dir, States: machines,
 	})
 	if p.group, err = group.Open(group.Options{
 		Group: mailGroup, Node: n.id, Incarnation: d.inc, Dir: d.logs, FS: fs,
@@ -326,7 +329,7 @@ func (n *node) start() (err error) {
 	p.bg.Go(func() { <-runner.Start(p.ctx, job.Job{Step: p.bodies.ReclaimAll}, job.Job{Step: p.bodies.AskReports}) })
 	p.writer = commit.New(commit.Config{
 		Groups: groups, Bodies: p.bodies, Lookup: p.look, Ring: w.ring,
-		Directory: p.dir, Mail: groups.mail, Timeout: time.Second, Now: n.now,
+		Directory: p.dir, States: machines, Timeout: time.Second, Now: n.now,
 	})
 	p.fresh.Store(n.joining.Load())
 	n.w.mu.Lock()
@@ -520,8 +523,6 @@ func (groups) Mail() []cluster.GroupID { return []cluster.GroupID{mailGroup} }
 func (g groups) Others(id cluster.GroupID) []cluster.NodeID { return g.p.others(id) }
 
 func (g groups) Voters(id cluster.GroupID) cluster.Voters { return g.p.listVoters(id) }
-
-func (g groups) mail(id cluster.GroupID) (*state.Mail, bool) { return g.p.mail, id == mailGroup }
 
 // still is the directory: the same on every node. While the image is made it
 // takes changes, for all nodes at once.

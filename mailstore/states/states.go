@@ -10,7 +10,6 @@ import (
 	"sync"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -28,45 +27,36 @@ type Set struct {
 
 var _ body.Liveness = (*Set)(nil)
 
-// New returns an empty Set.
-func New() *Set {
-	return &Set{dir: new(directory.Machine), mail: map[cluster.GroupID]*state.Mail{}}
+// New returns a Set without mail groups. The directory's machine need not be open yet.
+func New(dir *directory.Machine) *Set {
+	return &Set{dir: dir, mail: map[cluster.GroupID]*state.Mail{}}
 }
 
-// Hooks receive the effects of applied entries.
-type Hooks struct {
-	Events    func([]mailstore.Event)
-	Dead      func(g cluster.GroupID, index uint64, ids []cluster.BodyID)
-	Queue     func(cluster.GroupID, []mailstore.Schedule)
-	Directory func()
+// Add adds the machine of a mail group, or replaces it.
+func (s *Set) Add(m *state.Mail) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mail[m.Group()] = m
 }
 
-// Open opens the machine of a group.
-func (s *Set) Open(db *machine.DB, g cluster.GroupID, h Hooks) (cluster.Machine, error) {
+// Open opens and adds the machine of a group, for a caller that does not follow its changes.
+func (s *Set) Open(db *machine.DB, g cluster.GroupID) (cluster.Machine, error) {
 	if g == cluster.Directory {
 		if err := s.dir.Open(db); err != nil {
 			return nil, err
 		}
-		s.dir.OnChange = func(uint64) { h.Directory() }
 		return s.dir, nil
 	}
 	m, err := state.Open(db, g)
 	if err != nil {
 		return nil, err
 	}
-	m.OnEvents, m.OnQueue = h.Events, h.Queue
-	m.OnDead = func(g cluster.GroupID, ids []mailstore.BodyID) {
-		index, _ := m.Applied()
-		h.Dead(g, index, ids)
-	}
-	s.mu.Lock()
-	s.mail[g] = m
-	s.mu.Unlock()
+	s.Add(m)
 	return m, nil
 }
 
 // Directory returns the machine of the directory group. It may be kept at any time, but not be
-// read before Open has opened it.
+// read before it is open.
 func (s *Set) Directory() *directory.Machine { return s.dir }
 
 // Mail returns the machine of a mail group, if it is open.

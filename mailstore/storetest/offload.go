@@ -20,7 +20,7 @@ func (s *Stack) OffloadConfig() offload.Config {
 		Store:       s.Bodies,
 		Groups:      s,
 		Directory:   s.dir,
-		Mail:        s.MailState,
+		States:      s.States,
 		VerifyState: func(context.Context, cluster.GroupID) error { return nil },
 		EraseWithin: func() time.Duration { return EraseWithin },
 		Now:         s.Now,
@@ -51,7 +51,7 @@ func (s *Stack) PassHours(hours int) {
 		s.Advance(time.Hour + time.Second)
 		s.Offload.Step(s.t.Context())
 	}
-	for g, m := range s.mails {
+	for g, m := range s.States.ListMail() {
 		_, _, err := m.Sync()
 		testkit.NoError(s.t, err)
 		testkit.NoError(s.t, s.Bodies.Reconcile(s.t.Context(), g, m.BodiesAfter))

@@ -31,6 +31,7 @@ import (
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // MailGroups is how many mail groups a stack has.
@@ -48,12 +49,12 @@ type Stack struct {
 	// Offload works only when it is called; see PassHours.
 	Offload *offload.Manager
 	State   *machine.DB
+	States  *states.Set
 
 	t       testing.TB
 	journal *journal.Journal
 	groups  map[cluster.GroupID]*Group
 	dir     *directory.Machine
-	mails   map[cluster.GroupID]*state.Mail
 
 	mu      sync.Mutex
 	skew    time.Duration
@@ -105,7 +106,6 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		t:       t,
 		Feed:    change.New(),
 		groups:  map[cluster.GroupID]*Group{},
-		mails:   map[cluster.GroupID]*state.Mail{},
 		domains: map[string]bool{},
 	}
 	if opts.FS == nil {
@@ -130,7 +130,7 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		Ring:      s.Ring,
 		Bodies:    read,
 		Directory: s.dir,
-		Mail:      s.MailState,
+		States:    s.States,
 		Timeout:   opts.Timeout,
 		Accounts:  opts.Accounts,
 		Stale:     func() bool { return opts.Stale },
@@ -151,7 +151,7 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		Lookup:         s.Lookup,
 		Ring:           s.Ring,
 		Directory:      s.dir,
-		Mail:           s.MailState,
+		States:         s.States,
 		Timeout:        opts.Timeout,
 		HandoffTimeout: opts.HandoffTimeout,
 		Now:            s.Now,
@@ -187,6 +187,7 @@ func (s *Stack) openState(fs vfs.FS) {
 	testkit.NoError(s.t, err)
 	s.dir, err = directory.Open(s.State)
 	testkit.NoError(s.t, err)
+	s.States = states.New(s.dir)
 	for g := cluster.GroupID(1); g <= MailGroups; g++ {
 		m, err := state.Open(s.State, g)
 		testkit.NoError(s.t, err)
@@ -202,23 +203,9 @@ func (s *Stack) openState(fs vfs.FS) {
 			index, _ := m.Applied()
 			s.Bodies.Dead(g, index, ids...)
 		}
-		s.mails[g] = m
+		s.States.Add(m)
 	}
 }
-
-// live answers the body store's questions about the state.
-type live struct{ s *Stack }
-
-func (l live) Referenced(g cluster.GroupID, id cluster.BodyID) (bool, error) {
-	return l.s.mails[g].BodyReferenced(id)
-}
-
-func (l live) Applied(g cluster.GroupID) uint64 {
-	index, _ := l.s.mails[g].Applied()
-	return index
-}
-
-func (l live) DurableApplied(g cluster.GroupID) uint64 { return l.s.mails[g].Durable() }
 
 func (s *Stack) openBodies(fs vfs.FS) {
 	var err error
@@ -230,7 +217,7 @@ func (s *Stack) openBodies(fs vfs.FS) {
 	testkit.NoError(s.t, err)
 	s.Bodies, err = body.Open(fs, "bodies", s.journal, body.Options{
 		Fatal: func(err error) { s.t.Errorf("bodies: %v", err) },
-		Live:  live{s},
+		Live:  s.States,
 	})
 	testkit.NoError(s.t, err)
 	testkit.NoError(s.t, s.journal.Settle())
@@ -240,7 +227,7 @@ func (s *Stack) openGroups() {
 	var err error
 	s.groups[cluster.Directory], err = newGroup(cluster.Directory, s.dir, nil, s.Now)
 	testkit.NoError(s.t, err)
-	for id, m := range s.mails {
+	for id, m := range s.States.ListMail() {
 		s.groups[id], err = newGroup(id, m, s.Bodies, s.Now)
 		testkit.NoError(s.t, err)
 	}
@@ -257,7 +244,7 @@ func (s *Stack) close() {
 	if s.Search != nil {
 		s.checkClose(s.Search.Index.Close())
 	}
-	for _, m := range s.mails {
+	for _, m := range s.States.ListMail() {
 		s.checkClose(m.Close())
 	}
 	s.checkClose(s.dir.Close())
@@ -280,7 +267,7 @@ func (s *Stack) checkClose(err error) {
 // errors of the test.
 func (s *Stack) Check() {
 	s.t.Helper()
-	for id, m := range s.mails {
+	for id, m := range s.States.ListMail() {
 		problems, err := m.Check(context.Background())
 		s.reportProblems(id, problems, err)
 	}
@@ -365,8 +352,7 @@ func (s *Stack) Solo(id cluster.GroupID) *Group {
 
 // MailState returns the state of a mail group.
 func (s *Stack) MailState(id cluster.GroupID) (*state.Mail, bool) {
-	m, ok := s.mails[id]
-	return m, ok
+	return s.States.Mail(id)
 }
 
 // Directory returns the state of the directory.

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/testkit"
+	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/states"
 )
@@ -26,12 +27,11 @@ func TestArrived(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	s := states.New()
+	s := states.New(new(directory.Machine))
 	r := &Runner{States: s}
-	h := states.Hooks{Directory: func() {}}
 	arrive := func(g cluster.GroupID) {
 		t.Helper()
-		m, err := s.Open(db, g, h)
+		m, err := s.Open(db, g)
 		testkit.NoError(t, err)
 		if err := s.CheckArrived(); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Errorf("group %s has no state: %v", g, err)

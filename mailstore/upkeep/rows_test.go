@@ -10,6 +10,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
 	"altmail.se/altmail/mailstore/states"
@@ -21,7 +22,7 @@ func TestDeadRows(t *testing.T) {
 	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
 	statetest.NoError(t, err)
 	t.Cleanup(func() { statetest.NoError(t, db.Close()) })
-	s, machines, index := states.New(), map[cluster.GroupID]cluster.Machine{}, map[cluster.GroupID]uint64{}
+	s, machines, index := states.New(new(directory.Machine)), map[cluster.GroupID]cluster.Machine{}, map[cluster.GroupID]uint64{}
 	now := time.UnixMilli(statetest.StartTime)
 	apply := func(g cluster.GroupID, commands ...*pb.Command) {
 		t.Helper()
@@ -38,7 +39,7 @@ func TestDeadRows(t *testing.T) {
 		}
 	}
 	for g := range cluster.GroupID(2) {
-		machines[g], err = s.Open(db, g, states.Hooks{Directory: func() {}, Dead: func(cluster.GroupID, uint64, []cluster.BodyID) {}})
+		machines[g], err = s.Open(db, g)
 		statetest.NoError(t, err)
 		t.Cleanup(func() { statetest.NoError(t, machines[g].Close()) })
 	}

@@ -11,7 +11,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server/skipped"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/states"
+	"altmail.se/altmail/mailstore/state"
 )
 
 // createGroups creates the host of the replicated groups. It starts none of them.
@@ -58,12 +58,26 @@ func (n *Node) openMachine(g cluster.GroupID, reset bool) (cluster.Machine, erro
 			return nil, err
 		}
 	}
-	return n.states.Open(n.db, g, states.Hooks{
-		Events:    n.onMailEvents,
-		Dead:      func(g cluster.GroupID, index uint64, ids []cluster.BodyID) { n.bodies.Dead(g, index, ids...) },
-		Queue:     n.sender.runner.Changed,
-		Directory: n.onDirectoryChange,
-	})
+	if g == cluster.Directory {
+		dir := n.states.Directory()
+		if err := dir.Open(n.db); err != nil {
+			return nil, err
+		}
+		dir.OnChange = func(uint64) { n.onDirectoryChange() }
+		return dir, nil
+	}
+	m, err := state.Open(n.db, g)
+	if err != nil {
+		return nil, err
+	}
+	m.OnEvents = n.onMailEvents
+	m.OnQueue = n.sender.runner.Changed
+	m.OnDead = func(g cluster.GroupID, ids []mailstore.BodyID) {
+		index, _ := m.Applied()
+		n.bodies.Dead(g, index, ids...)
+	}
+	n.states.Add(m)
+	return m, nil
 }
 
 // onMailEvents publishes the events of a mail group. An event with Reset means that a state was

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/search"
+	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/states"
 	"altmail.se/altmail/mailstore/upkeep"
@@ -41,7 +42,7 @@ type stores struct {
 func (n *Node) openStores() error {
 	n.die = upkeep.MarkDamage(listDirs(n.cfg), exitFatally(n.log))
 	n.space = diskfull.NewWaiter(n.ctx, n.log, n.die)
-	n.states = states.New()
+	n.states = states.New(new(directory.Machine))
 	n.damage = upkeep.NewDamage(n.log)
 	files := n.space.Wrap(disk.System)
 

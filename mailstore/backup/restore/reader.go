@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/states"
 )
 
 // Reader reads messages out of a snapshot as the read API of a node would. It keeps
@@ -30,7 +31,7 @@ type Reader struct {
 	ring           *keyring.Ring
 	db             *machine.DB
 	dir            *directory.Machine
-	mails          map[cluster.GroupID]*state.Mail
+	states         *states.Set // nil until NewReader has succeeded
 	bodies         snapBodies
 	store          *lookup.Reader
 	reportProgress func(done, all int)
@@ -54,7 +55,7 @@ func CreateTemporaryRing(path string) (*keyring.Ring, error) {
 // NewReader opens a snapshot for reading; dir is an empty directory that the
 // caller removes after Close.
 func NewReader(ctx context.Context, src *Source, dir string, reportProgress func(done, all int)) (_ *Reader, err error) {
-	r := &Reader{src: src, mails: map[cluster.GroupID]*state.Mail{}, reportProgress: reportProgress}
+	r := &Reader{src: src, reportProgress: reportProgress}
 	r.ring, err = CreateTemporaryRing(filepath.Join(dir, "keyring"))
 	if err != nil {
 		return nil, err
@@ -82,16 +83,8 @@ func NewReader(ctx context.Context, src *Source, dir string, reportProgress func
 	if err := src.Install(ctx, i, r.dir, reportProgress); err != nil {
 		return nil, err
 	}
-	r.store = lookup.New(lookup.Config{
-		Groups:    still{},
-		Ring:      r.ring,
-		Bodies:    &r.bodies,
-		Directory: r.dir,
-		Mail: func(g cluster.GroupID) (*state.Mail, bool) {
-			m, ok := r.mails[g]
-			return m, ok
-		},
-	})
+	r.states = states.New(r.dir)
+	r.store = NewLookup(r.ring, r.states, &r.bodies)
 	return r, nil
 }
 
@@ -108,8 +101,10 @@ func (s *Source) groupIndex(g cluster.GroupID) (int, error) {
 // Close releases the reader's resources.
 func (r *Reader) Close() error {
 	var errs []error
-	for _, m := range r.mails {
-		errs = append(errs, m.Close())
+	if r.states != nil {
+		for _, m := range r.states.ListMail() {
+			errs = append(errs, m.Close())
+		}
 	}
 	if r.dir != nil {
 		errs = append(errs, r.dir.Close())
@@ -139,17 +134,18 @@ func (r *Reader) Account(ctx context.Context, addr string) (*lookup.Account, err
 	if err != nil {
 		return nil, err
 	}
-	if _, have := r.mails[row.Group]; !have {
-		m, err := state.Open(r.db, row.Group)
+	m, isOpen := r.states.Mail(row.Group)
+	if !isOpen {
+		m, err = state.Open(r.db, row.Group)
 		if err != nil {
 			return nil, err
 		}
-		r.mails[row.Group] = m
+		r.states.Add(m)
 		if err := r.src.Install(ctx, i, m, r.reportProgress); err != nil {
 			return nil, err
 		}
 	}
-	if _, _, err := r.src.selectBodies(ctx, i, r.mails[row.Group]); err != nil {
+	if _, _, err := r.src.selectBodies(ctx, i, m); err != nil {
 		return nil, err
 	}
 	return r.store.Open(ctx, row.ID)
@@ -255,7 +251,8 @@ func (r *Reader) readBatch(
 
 // findBodies returns the id of each message's body, or a zero id if the message has no content.
 func (r *Reader) findBodies(a *lookup.Account, messages []Message) (ids []repo.ID, err error) {
-	rd := r.mails[a.Group()].Read()
+	mail, _ := r.states.Mail(a.Group()) // Account has opened it
+	rd := mail.Read()
 	defer func() { err = errors.Join(err, rd.Close()) }()
 	for _, m := range messages {
 		row, _, err := rd.Content(a.ID(), m.Content)
@@ -284,10 +281,8 @@ func readMessage(ctx context.Context, a *lookup.Account, v *lookup.View, id mail
 
 // NewLookup returns the read API for the states of a stopped node. A caller that opens no body
 // may pass nil for bodies.
-func NewLookup(
-	ring *keyring.Ring, d *directory.Machine, mail func(cluster.GroupID) (*state.Mail, bool), bodies lookup.Bodies,
-) *lookup.Reader {
-	return lookup.New(lookup.Config{Groups: still{}, Ring: ring, Directory: d, Mail: mail, Bodies: bodies})
+func NewLookup(ring *keyring.Ring, s *states.Set, bodies lookup.Bodies) *lookup.Reader {
+	return lookup.New(lookup.Config{Groups: still{}, Ring: ring, Directory: s.Directory(), States: s, Bodies: bodies})
 }
 
 // still is a group that never changes.

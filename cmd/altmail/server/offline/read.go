@@ -50,7 +50,7 @@ func ReadMail(
 	}
 
 	r := &mailReader{
-		lookup:         restore.NewLookup(ring, o.states.Directory(), o.states.Mail, o.bodies),
+		lookup:         restore.NewLookup(ring, o.states, o.bodies),
 		reportProgress: reportProgress,
 		sum:            MailRead{Lost: map[string]int{}, Problems: checked.Problems},
 	}

@@ -226,7 +226,7 @@ type Rights struct {
 }
 
 func listRights(ctx context.Context, ring *keyring.Ring, s *states.Set) Rights {
-	reader := restore.NewLookup(ring, s.Directory(), s.Mail, nil)
+	reader := restore.NewLookup(ring, s, nil)
 	var out Rights
 	var after mailstore.AccountID
 	for {

@@ -22,10 +22,10 @@ import (
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/message/fulltext"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/states"
 	"altmail.se/altmail/mailstore/upkeep"
@@ -53,7 +53,7 @@ func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID
 func openStoresWithAbort(
 	cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID, abort func(error),
 ) (*stores, error) {
-	o := &stores{states: states.New(), machines: map[cluster.GroupID]cluster.Machine{}, abort: abort}
+	o := &stores{states: states.New(new(directory.Machine)), machines: map[cluster.GroupID]cluster.Machine{}, abort: abort}
 	if err := o.openStates(cfg, ring, groups); err != nil {
 		return nil, errors.Join(err, o.close())
 	}
@@ -79,13 +79,8 @@ func (o *stores) openStates(cfg *config.Config, ring *keyring.Ring, groups []clu
 		return err
 	}
 	o.opened = append(o.opened, db.Close)
-	nothing := states.Hooks{
-		Events:    func([]mailstore.Event) {},
-		Dead:      func(cluster.GroupID, uint64, []cluster.BodyID) {},
-		Directory: func() {},
-	}
 	for _, g := range groups {
-		m, err := o.states.Open(db, g, nothing)
+		m, err := o.states.Open(db, g)
 		if err != nil {
 			return err
 		}

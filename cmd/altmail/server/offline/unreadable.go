@@ -30,7 +30,7 @@ func (u Unreadable) Describe() string {
 }
 
 func listUnreadable(ctx context.Context, ring *keyring.Ring, s *states.Set) (Unreadable, error) {
-	reader := restore.NewLookup(ring, s.Directory(), s.Mail, nil)
+	reader := restore.NewLookup(ring, s, nil)
 	queued := map[mailstore.AccountID]bool{}
 	for _, g := range s.ListMailGroups() {
 		accounts, err := reader.FindQueuedWithoutKeys(ctx, g)

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
 	"altmail.se/altmail/mailstore/states"
@@ -32,15 +33,15 @@ func copyState(t *testing.T, s *storetest.Stack) *machine.DB {
 }
 
 // expectUnreadable checks the directory of one database against the mail groups of another.
-func expectUnreadable(t *testing.T, s *storetest.Stack, directory, mail *machine.DB, want ...string) {
+func expectUnreadable(t *testing.T, s *storetest.Stack, dir, mail *machine.DB, want ...string) {
 	t.Helper()
-	set := states.New()
+	set := states.New(new(directory.Machine))
 	for _, g := range append(s.Mail(), cluster.Directory) {
 		db := mail
 		if g == cluster.Directory {
-			db = directory
+			db = dir
 		}
-		m, err := set.Open(db, g, states.Hooks{})
+		m, err := set.Open(db, g)
 		statetest.NoError(t, err)
 		defer func() { statetest.NoError(t, m.Close()) }()
 	}
