@@ -9,7 +9,7 @@ import (
 
 // Pseudonym returns the name of any address in the mail log.
 func (s *Server) Pseudonym(_ context.Context, r *adminpb.PseudonymRequest) (*adminpb.PseudonymResponse, error) {
-	return &adminpb.PseudonymResponse{Pseudonym: s.c.Pseudonym(r.Address)}, nil
+	return &adminpb.PseudonymResponse{Pseudonym: s.c.MailLog.Pseudonym(r.Address)}, nil
 }
 
 // AddAddress gives an account a further address.

@@ -271,7 +271,7 @@ func (s *Server) DeleteQueue(ctx context.Context, r *adminpb.ChangeQueueRequest)
 // returnOnlyCopy ends an entry and stores its message in INBOX. If the message is damaged beyond
 // repair, it only ends the entry, which would otherwise stay forever.
 func (s *Server) returnOnlyCopy(ctx context.Context, e *lookup.Entry) error {
-	err := s.c.Bounce(ctx, e)
+	err := s.c.Queue.Bounce(ctx, e)
 	if !errors.Is(err, mailstore.ErrLost) {
 		return err
 	}
@@ -294,7 +294,7 @@ func (s *Server) dropEntry(ctx context.Context, e *lookup.Entry) error {
 // BounceQueue ends entries and notifies their senders.
 func (s *Server) BounceQueue(ctx context.Context, r *adminpb.ChangeQueueRequest) (*adminpb.ChangeQueueResponse, error) {
 	return s.changeQueue(ctx, r, func(ctx context.Context, f lookup.QueueFilter) (int, int, error) {
-		return changeEach(ctx, s.c.Lookup, f, s.c.Bounce)
+		return changeEach(ctx, s.c.Lookup, f, s.c.Queue.Bounce)
 	})
 }
 

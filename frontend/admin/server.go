@@ -31,6 +31,7 @@ import (
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -64,8 +65,7 @@ type Config struct {
 	// Billing applies the events of Stripe.
 	Billing   *billing.Service
 	Publisher *publish.Publisher
-	// Pseudonym returns the name of an address in the mail log.
-	Pseudonym func(address string) string
+	MailLog   *maillog.Log
 	// Upkeep checks this node's stores, and repairs them if asked.
 	Upkeep *upkeep.Runner
 	// KeySource changes where this node's unlock key comes from.
@@ -80,8 +80,7 @@ type Config struct {
 	// Overview returns the parts of cluster status that are the same on every node. It must not wait
 	// for a majority.
 	Overview func(context.Context) Overview
-	// Bounce fails the pending recipients of a queue entry and notifies its sender.
-	Bounce func(ctx context.Context, e *lookup.Entry) error
+	Queue    *queue.Runner
 	// MinNodes returns the number of nodes below which the status warns.
 	MinNodes func() int
 	Settings Settings

@@ -132,13 +132,13 @@ func readStart(ctx context.Context, e *lookup.Entry, size int64) ([]byte, error)
 // Bounce returns an entry to its sender on the operator's order. host names this node in
 // the notice. It returns mailstore.ErrConflict while an attempt has a permit, and
 // lookup.ErrNoEntry if the entry is finished.
-func Bounce(ctx context.Context, w *commit.Writer, host string, p brand.Provider, e *lookup.Entry) (err error) {
+func (r *Runner) Bounce(ctx context.Context, e *lookup.Entry) (err error) {
 	result := smtpclient.Result{
 		Status: smtpclient.Failed,
 		Code:   "5.0.0",
 		Reply:  "the operator of the sending server stopped the delivery",
 	}
-	n := senderNotice{host: host, provider: p, entry: e}
+	n := senderNotice{host: r.config().Host, provider: r.config().Brand.ReadProvider(), entry: e}
 	f := &commit.Finished{}
 	for _, i := range pendingRecipients(e) {
 		n.addRecipient(i, failed, &result)
@@ -153,7 +153,7 @@ func Bounce(ctx context.Context, w *commit.Writer, host string, p brand.Provider
 	if err != nil {
 		return err
 	}
-	_, err = w.Finish(ctx, commit.NewOp(), e, f)
+	_, err = r.config().Commit.Finish(ctx, commit.NewOp(), e, f)
 	return err
 }
 

@@ -22,8 +22,8 @@ const noRelay = "no route names it; add one with altmail route set DOMAIN --rela
 //
 // It is safe for concurrent use.
 type Relays struct {
-	Routes func() ([]Route, error)
-	Client func() Client
+	// Runner has the routes and the SMTP client.
+	Runner *Runner
 
 	mu      sync.Mutex
 	domains map[string]*relayState
@@ -40,7 +40,7 @@ type relayState struct {
 // FindRoute returns the route that names both the domain itself and a relay, or nil. No other route
 // carries the mail of strangers.
 func (r *Relays) FindRoute(domain string) (*Route, error) {
-	routes, err := r.Routes()
+	routes, err := r.Runner.config().Routes.List()
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +66,7 @@ func (r *Relays) Send(ctx context.Context, route *Route, m smtpclient.Message) s
 		return smtpclient.Result{Code: "4.4.5", Reply: "too many messages wait for the relay"}
 	}
 
-	client := r.Client()
+	client := r.Runner.Client()
 	destination, failure := client.UseRelay(route.Destination, route.ClientRelay())
 	if failure != nil {
 		return *failure
@@ -131,7 +131,7 @@ func (r *Relays) NoteMissingRoute(domain string) {
 // ListFaults returns, by domain, why this node could not pass on the last mail for a relay. A fault ends
 // when the domain gets or loses its relay.
 func (r *Relays) ListFaults() (map[string]string, error) {
-	routes, err := r.Routes()
+	routes, err := r.Runner.config().Routes.List()
 	if err != nil {
 		return nil, err
 	}

@@ -79,7 +79,7 @@ func (r *Runner) syncRoutes() {
 
 func (r *Runner) readRoutes() {
 	r.routesRead = time.Now()
-	routes, err := r.config().Routes()
+	routes, err := r.config().Routes.List()
 	if err != nil {
 		r.config().Log.Error("could not read the routes for outgoing mail", "err", err)
 		return

@@ -14,7 +14,7 @@ import (
 )
 
 func (w *world) setRoutes(routes ...Route) {
-	w.routes.Store(&routes)
+	testkit.NoError(w, w.routes.changeRoutes(w.Context(), func([]Route) ([]Route, error) { return routes, nil }))
 	for _, r := range w.runners {
 		r.RoutesChanged()
 	}

@@ -43,8 +43,8 @@ type Config struct {
 	HelloNames []string
 
 	Receipts *ReceiptFile
-	// Routes returns the postmaster's routes, and OthersUp the other nodes that answer.
-	Routes   func() ([]Route, error)
+	Routes   *RouteTable
+	// OthersUp returns the other nodes that answer.
 	OthersUp func() []cluster.NodeID
 
 	// ReplyTimeout is how long Client waits for the reply to the final dot. A permit
@@ -159,6 +159,9 @@ func (r *Runner) Reconfigure(cfg Config) {
 }
 
 func (r *Runner) config() *Config { return r.cfg.Load() }
+
+// Client returns the SMTP client that the current settings have made.
+func (r *Runner) Client() Client { return r.config().Client }
 
 // Changed receives the changed entries of a group (state.Mail.OnQueue).
 func (r *Runner) Changed(g cluster.GroupID, changed []mailstore.Schedule) {

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -32,7 +33,7 @@ type world struct {
 	s       *storetest.Stack
 	anna    *lookup.Account
 	runners []*Runner
-	routes  atomic.Pointer[[]Route]
+	routes  *RouteTable
 
 	mu        sync.Mutex
 	delivered []string // "node address", in order
@@ -92,17 +93,17 @@ func (c client) Send(ctx context.Context, _ *smtpclient.Destination, m *smtpclie
 
 func newWorld(t *testing.T) *world {
 	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})
-	return &world{T: t, s: s, anna: s.Account("anna@example.org", "secret")}
+	routes := NewRouteTable(domaintable.Store{Lookup: s.Lookup, Commit: s.Commit, Ring: s.Ring})
+	return &world{T: t, s: s, routes: routes, anna: s.Account("anna@example.org", "secret")}
 }
 
 // configure returns the settings of a node. No timer but a node's turn expires during a test.
 func (w *world) configure(node byte, p peer) Config {
-	w.routes.CompareAndSwap(nil, new([]Route))
 	return Config{
 		Lookup: w.s.Lookup, Commit: w.s.Commit, Client: client{w, node, p}, Groups: w.s, Self: cluster.NodeID{node}, Host: "mx.example.org",
 		ReplyTimeout: 10 * time.Minute, Retry: []time.Duration{time.Hour}, Lifetime: 100 * time.Hour, Log: slog.New(slog.DiscardHandler),
 		Receipts: w.openReceipts(filepath.Join(w.TempDir(), "receipts")),
-		Routes:   func() ([]Route, error) { return *w.routes.Load(), nil }, OthersUp: func() []cluster.NodeID { return nil },
+		Routes:   w.routes, OthersUp: func() []cluster.NodeID { return nil },
 	}
 }
 

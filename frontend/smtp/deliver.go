@@ -74,7 +74,7 @@ func (s *session) prepareForwarding(tx *transaction, m *commit.Message) {
 		UTF8:    tx.utf8,
 		Auth:    &tx.auth,
 		Vouched: tx.vouched,
-		Sign:    out.Keys.Sign,
+		Keys:    out.Keys,
 	}
 	if tx.unconfirmed != nil {
 		tx.forward.Auth = tx.unconfirmed

@@ -15,15 +15,13 @@ import (
 
 // DirectoryHooks holds the optional functions of a Directory.
 type DirectoryHooks struct {
-	// IsServed reports whether a domain is local. It only affects the text of a refusal.
-	IsServed func(ctx context.Context, domain string) (bool, error)
 	// OnOverQuota is called whenever a recipient is deferred for its quota. It must not block.
 	OnOverQuota func(mailstore.AccountID)
 }
 
 // NewDirectory returns a Directory backed by the read API. host is this node's name, as in Config.
 func NewDirectory(store *lookup.Reader, host string, hooks DirectoryHooks) Directory {
-	return &storeDirectory{store: quotaReader{store}, host: host, served: hooks.IsServed, onOverQuota: hooks.OnOverQuota}
+	return &storeDirectory{store: quotaReader{store}, host: host, onOverQuota: hooks.OnOverQuota}
 }
 
 // reader is the part of the read API that this package uses.
@@ -35,6 +33,7 @@ type reader interface {
 	Quota(ctx context.Context, a mailstore.AccountID, current bool) (lookup.Quota, error)
 	CheckLoginsOpen() error
 	HasAccounts() (bool, error)
+	HasDomain(ctx context.Context, domain string) (bool, error)
 	ReadErasurePause() (string, error)
 	Fallback(local, domain string) (lookup.Target, error)
 	Postmaster() (lookup.Target, error)
@@ -78,10 +77,9 @@ func (d quotaReader) missingAccountError(ctx context.Context, id mailstore.Accou
 }
 
 type storeDirectory struct {
-	store  reader
-	host   string
-	served func(ctx context.Context, domain string) (bool, error)
-	space  spaceCache
+	store reader
+	host  string
+	space spaceCache
 
 	onOverQuota func(mailstore.AccountID)
 }
@@ -215,10 +213,7 @@ func (d *storeDirectory) checkOwner(domain string) error {
 
 // isForeign reports whether a domain is certainly not served here.
 func (d *storeDirectory) isForeign(ctx context.Context, domain string) bool {
-	if d.served == nil {
-		return false
-	}
-	served, err := d.served(ctx, domain)
+	served, err := d.store.HasDomain(ctx, domain)
 	return err == nil && !served
 }
 

@@ -74,13 +74,15 @@ func (fakeReader) Quota(_ context.Context, a mailstore.AccountID, _ bool) (looku
 	return lookup.Quota{UsedBytes: 1 << 40, UsedMessages: 1 << 20}, nil
 }
 
+func (fakeReader) HasDomain(_ context.Context, domain string) (bool, error) {
+	if domain == "odd" {
+		return false, errors.New("odd")
+	}
+	return domain == "here", nil
+}
+
 func TestDirectory(t *testing.T) {
-	d := &storeDirectory{store: fakeReader{}, host: "mx1.north.here", served: func(_ context.Context, domain string) (bool, error) {
-		if domain == "odd" {
-			return false, errors.New("odd")
-		}
-		return domain == "here", nil
-	}}
+	d := &storeDirectory{store: fakeReader{}, host: "mx1.north.here"}
 	for _, c := range []struct {
 		local, domain string
 		size          int64
@@ -239,7 +241,7 @@ func TestUnknownWhileHeld(t *testing.T) {
 		t.Helper()
 		testkit.NoError(t, commit.SetRecord(t.Context(), s.Commit, lookup.RecordLoginsClosed, why))
 	}
-	d := NewDirectory(s.Lookup, "mx.example.org", DirectoryHooks{IsServed: s.Lookup.HasDomain})
+	d := NewDirectory(s.Lookup, "mx.example.org", DirectoryHooks{})
 	for _, c := range []struct{ hold, domain, answer string }{
 		{"restore", "example.org", "451 4.3.2"},
 		{"restore", "far.example", "451 4.3.2"},
@@ -262,7 +264,7 @@ func TestCatchAllAndPostmaster(t *testing.T) {
 	root, anna := s.AddAccount("root@a.example", "pw"), s.AddAccount("anna@b.example", "pw")
 	bo, own := s.AddAccount("bo@b.example", "pw"), s.AddAccount("postmaster@c.example", "pw")
 	testkit.NoError(t, errors.Join(s.Commit.SetPostmaster(t.Context(), root), s.Commit.AddAddress(t.Context(), anna, "*@b.example")))
-	d := NewDirectory(s.Lookup, "mx.example", DirectoryHooks{IsServed: s.Lookup.HasDomain})
+	d := NewDirectory(s.Lookup, "mx.example", DirectoryHooks{})
 	for address, want := range map[string]mailstore.AccountID{
 		"Postmaster@A.example": root, "abuse@a.example": root, "postmaster@mx.example": root, "other@a.example": 0,
 		"other@b.example": anna, "abuse@b.example": anna, "bo+tag@b.example": bo, "other@sub.b.example": 0,

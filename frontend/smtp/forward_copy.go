@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/frontend/mailauth"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -45,8 +46,8 @@ type forwardedMessage struct {
 	Auth *mailauth.Result
 	// Vouched is set if the message came from a trusted forwarder or mailing list.
 	Vouched bool
-	// Sign is sign.Keys.Sign.
-	Sign func(domain string, raw []byte) ([]byte, error)
+	// Keys signs a copy whose author is rewritten.
+	Keys *sign.Keys
 
 	mu       sync.Mutex
 	signed   bool                          // an author's signature is known to stay valid
@@ -147,7 +148,7 @@ func (m *forwardedMessage) rewriteAuthor(local, domain string) (*mailstore.Rewri
 	if at == len(m.Raw) {
 		raw = append(raw, "\r\n"...) // the signer needs the end of the header
 	}
-	signatures, err := m.Sign(domain, raw)
+	signatures, err := m.Keys.Sign(domain, raw)
 	if err != nil {
 		return nil, err
 	}

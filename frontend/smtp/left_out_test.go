@@ -38,7 +38,7 @@ func TestLeftOutTargetKeepsMessage(t *testing.T) {
 			p, log := newProvider(t), maillog.New(&out, maillog.Plain, nil)
 			p.limits, p.change = x.limits, func(c *Config) { c.MailLog = log }
 			runner := queue.New(queue.Config{Lookup: p.s.Lookup, Commit: p.s.Commit, Limits: x.limits})
-			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Outgoing: runner.Outgoing, MailLog: log})
+			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Queue: runner, MailLog: log})
 			testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`redirect "`+slow+`";`)))
 			testkit.NoError(t, p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
 			c := p.connect(MX)

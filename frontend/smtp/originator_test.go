@@ -44,7 +44,7 @@ func newSubmitter(t *testing.T) *submitter {
 	testkit.NoError(t, err)
 	_, addr := start(p, nil, Submission, func(c *Config) {
 		c.Hostname = "mx.hoster.example"
-		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{IsServed: s.Lookup.HasDomain}), s.Commit, &sasl.Options{Auth: users}
+		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{}), s.Commit, &sasl.Options{Auth: users}
 		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
 		c.Outbound = &Outbound{
 			Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(everyDomain(keys)),

@@ -48,7 +48,7 @@ func (p *provider) connect(role Role) *client {
 	users, err := auth.New(s.Lookup, 1, nil, log)
 	testkit.NoError(p, err)
 	_, addr := start(p, nil, role, func(c *Config) {
-		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{IsServed: s.Lookup.HasDomain}), s.Commit, &sasl.Options{Auth: users}
+		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{}), s.Commit, &sasl.Options{Auth: users}
 		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
 		c.Sieve, c.Fair, c.Junk = p.sieve, p.fair, p.judge
 		if p.now != nil {

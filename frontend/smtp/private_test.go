@@ -9,23 +9,14 @@ import (
 
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/sieve/userscript"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
-	"altmail.se/altmail/mailstore/commit"
 )
 
 // newPrivateProvider returns a provider that runs scripts. Anna has the private aliases shop and forum.
 func newPrivateProvider(t *testing.T, script string) *provider {
 	p := newProvider(t)
-	p.sieve = delivery.New(delivery.Config{
-		Lookup: p.s.Lookup,
-		Outgoing: func(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
-			return &commit.Outgoing{Account: a, Envelope: e}
-		},
-		Sign: func(string, []byte) ([]byte, error) { return nil, nil },
-	})
+	p.sieve = p.newSieve(p.s.Lookup)
 	p.s.AddPrivateAlias(p.anna.ID(), "shop@here.example")
 	p.s.AddPrivateAlias(p.anna.ID(), "forum@here.example")
 	testkit.NoError(t, p.s.Commit.PutScript(t.Context(), p.anna, "main", []byte(script)))

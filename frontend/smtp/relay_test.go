@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/queue/domaintable"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore"
@@ -24,11 +25,12 @@ type splitDomain struct {
 	old       *provider
 	olle, pia *lookup.Account
 	relays    *queue.Relays
-	routes    []queue.Route
+	routes    *queue.RouteTable
 }
 
 func newSplitDomain(t *testing.T) *splitDomain {
 	d := &splitDomain{provider: newProvider(t), old: newProvider(t)}
+	d.routes = queue.NewRouteTable(domaintable.Store{Lookup: d.s.Lookup, Commit: d.s.Commit, Ring: d.s.Ring})
 	d.olle = d.old.s.Account("olle@here.example", "secret")
 	d.pia = d.old.s.Account("pia@here.example", "secret")
 	d.old.change = func(c *Config) { c.MaxRecipients = 2 }
@@ -38,10 +40,7 @@ func newSplitDomain(t *testing.T) *splitDomain {
 	client, err := smtpclient.New(smtpclient.Config{Hostname: "new.example", Resolver: resolver})
 	testkit.NoError(t, err)
 	t.Cleanup(client.Close)
-	d.relays = &queue.Relays{
-		Routes: func() ([]queue.Route, error) { return d.routes, nil },
-		Client: func() queue.Client { return client },
-	}
+	d.relays = &queue.Relays{Runner: queue.New(queue.Config{Routes: d.routes, Client: client})}
 	d.judge = junk.New(junk.Config{Lookup: d.s.Lookup, Builtin: true})
 	d.change = func(c *Config) {
 		c.Hostname = "new.example"
@@ -54,7 +53,8 @@ func newSplitDomain(t *testing.T) *splitDomain {
 
 // routeTo makes the server of a client the domain's relay.
 func (d *splitDomain) routeTo(c *client) {
-	d.routes = []queue.Route{{Destination: "here.example", Relay: c.nc.RemoteAddr().String(), RelayTLS: "none"}}
+	route := queue.Route{Destination: "here.example", Relay: c.nc.RemoteAddr().String(), RelayTLS: "none"}
+	testkit.NoError(d, d.routes.Set(d.Context(), route))
 }
 
 func (p *provider) locate(location lookup.Location) {
@@ -138,7 +138,9 @@ func TestAddressThatMayExistElsewhereIsDeferred(t *testing.T) {
 		d.expectAtRcpt("olle@here.example", "450 4.4.4")
 		d.expectAtRcpt("bo@here.example", "450 4.4.4")
 		d.expectAtRcpt("x@far.example", "550 5.7.1")
-		d.routes = nil
+		if location == lookup.Elsewhere {
+			testkit.NoError(t, d.routes.Remove(t.Context(), "here.example"))
+		}
 	}
 
 	// The queue ends here if the MX records name this cluster.
@@ -222,12 +224,12 @@ func TestMissingRelayIsReported(t *testing.T) {
 			t.Fatalf("faults %q, want %d; error %v", faults, want, err)
 		}
 	}
-	routes := d.routes
-	d.routes = nil
+	routes := testkit.Must(d.routes.List())
+	testkit.NoError(t, d.routes.Remove(t.Context(), "here.example"))
 	d.expectAtRcpt("anna@here.example", "250")
 	expectFaults(0) // the MX records may still name the other server
 	d.expectAtRcpt("olle@here.example", "450 4.4.4")
 	expectFaults(1)
-	d.routes = routes
+	testkit.NoError(t, d.routes.Set(t.Context(), routes[0]))
 	expectFaults(0)
 }

@@ -8,11 +8,13 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster/testkit"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/mailauth/sign/signtest"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
-	"altmail.se/altmail/mailstore/commit"
 )
 
 func TestRuleForOneAddressSparesAnother(t *testing.T) {
@@ -88,17 +90,9 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	p.inbox(p.anna, 1)
 }
 
-// filter activates a script for anna. Signatures name only their domain.
+// filter activates a script for anna. Its mail is signed for every domain.
 func (p *provider) filter(script string) {
-	p.sieve = delivery.New(delivery.Config{
-		Lookup: p.s.Lookup,
-		Outgoing: func(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
-			return &commit.Outgoing{Account: a, Envelope: e}
-		},
-		Sign: func(domain string, _ []byte) ([]byte, error) {
-			return []byte("DKIM-Signature: d=" + domain + "\r\n"), nil
-		},
-	})
+	p.sieve = p.newSieve(&signtest.EveryDomain{})
 	testkit.NoError(p, p.s.Commit.PutScript(p.Context(), p.anna, "s", []byte(`require ["enotify", "vacation", "copy"];`+script)))
 	testkit.NoError(p, p.s.Commit.ActivateScript(p.Context(), p.anna, "s"))
 }
@@ -130,7 +124,7 @@ func TestAutomaticMailHasAnOwnAuthor(t *testing.T) {
 			p.connect(MX).talk(dialogue("<x@example.com>", "<"+x.to+">", "To: "+x.header+x.to, "250"))
 			_, texts := p.queue(2)
 			for _, text := range texts {
-				if !strings.Contains(text, "DKIM-Signature: d="+address.FindDomain(x.want)+"\r\nFrom: <"+x.want+">") {
+				if !strings.Contains(signtest.ShortenSignatures(text), "DKIM-Signature: d="+address.FindDomain(x.want)+"\r\nFrom: <"+x.want+">") {
 					t.Errorf("want mail from %s, got %q", x.want, text)
 				}
 			}
@@ -156,4 +150,9 @@ func TestReturnPathBelongsToOneDomain(t *testing.T) {
 	if _, texts := p.queue(2); !strings.Contains(strings.Join(texts, ""), "\r\nFrom: <anna@here.example>") {
 		t.Errorf("queued %q", texts)
 	}
+}
+
+// newSieve returns a runner of scripts that sends without limits.
+func (p *provider) newSieve(keys sign.Source) *delivery.Runner {
+	return delivery.New(delivery.Config{Lookup: p.s.Lookup, Queue: queue.New(queue.Config{}), Keys: sign.NewKeys(keys)})
 }

@@ -5,10 +5,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/sieve/userscript"
-	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/commit"
 )
 
 // TestOwnScriptDuringVacation checks that the vacation reply does not make the user's script fail.
@@ -28,13 +25,7 @@ func TestOwnScriptDuringVacation(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, ctx := newProvider(t), t.Context()
-			p.sieve = delivery.New(delivery.Config{
-				Lookup: p.s.Lookup,
-				Outgoing: func(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
-					return &commit.Outgoing{Account: a, Envelope: e}
-				},
-				Sign: func(string, []byte) ([]byte, error) { return nil, nil },
-			})
+			p.sieve = p.newSieve(p.s.Lookup)
 			testkit.NoError(t, p.s.Commit.PutScript(ctx, p.bo, "main", []byte(c.script)))
 			testkit.NoError(t, p.s.Commit.ActivateScript(ctx, p.bo, "main"))
 			testkit.NoError(t, userscript.SetVacation(ctx, p.s.Commit, p.bo, userscript.Vacation{On: true, Text: "from the page"}))

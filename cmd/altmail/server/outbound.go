@@ -72,7 +72,6 @@ func (n *Node) createSender() error {
 	s.resolver = client.Resolver
 	s.reports = n.newReporter(client)
 	s.routes = queue.NewRouteTable(store)
-	s.relays = &queue.Relays{Routes: s.routes.List, Client: func() queue.Client { return s.client.Load() }}
 	client.Log = n.log
 	client.IsClusterHost = n.isClusterHost
 	client.Policies = queue.NewPolicyCache(store, n.log)
@@ -93,23 +92,24 @@ func (n *Node) createSender() error {
 		Log:        n.log,
 		MailLog:    n.mailLog,
 		Receipts:   s.receipts,
-		Routes:     s.routes.List,
+		Routes:     s.routes,
 		OthersUp:   n.listOthersUp,
 		Local: func(op cluster.OpID, from, to string, raw []byte, siblings queue.Siblings) smtpclient.Result {
 			return n.lmtp.Inject(op, from, to, raw, siblings)
 		},
 	}
 	s.runner = queue.New(s.runnerConfig)
+	s.relays = &queue.Relays{Runner: s.runner}
 	s.keys = sign.NewKeys(n.lookup)
 	s.sieve = delivery.New(delivery.Config{
-		Brand:    n.describeBrand,
-		Lookup:   n.lookup,
-		Outgoing: s.runner.Outgoing,
-		Sign:     s.keys.Sign,
-		Host:     n.cfg.Host(),
-		Version:  Release(),
-		MailLog:  n.mailLog,
-		Fair:     n.conns.Fair,
+		Brand:   n.describeBrand,
+		Lookup:  n.lookup,
+		Queue:   s.runner,
+		Keys:    s.keys,
+		Host:    n.cfg.Host(),
+		Version: Release(),
+		MailLog: n.mailLog,
+		Fair:    n.conns.Fair,
 	})
 	s.ctx, s.cancel = context.WithCancel(n.ctx)
 	n.settings.Follow(s.applySettings)
@@ -205,10 +205,6 @@ func (n *Node) startSender() {
 func (s *sender) stop() {
 	s.cancel()
 	s.running.Wait()
-}
-
-func (n *Node) bounce(ctx context.Context, e *lookup.Entry) error {
-	return queue.Bounce(ctx, n.commit, n.cfg.Host(), n.describeBrand(), e)
 }
 
 // senderWarnings returns this node's obstacles to sending. Without queued mail, those of its

@@ -254,7 +254,6 @@ func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outb
 
 func (n *Node) newSMTPDirectory() smtp.Directory {
 	return smtp.NewDirectory(n.lookup, n.cfg.Host(), smtp.DirectoryHooks{
-		IsServed:    n.lookup.HasDomain,
 		OnOverQuota: func(id mailstore.AccountID) { n.sweeper.NoteOverQuota(id) },
 	})
 }

@@ -1,6 +1,7 @@
 package owndomain
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -118,12 +119,19 @@ func (s *shop) routeMail(local string) (mailstore.AccountID, error) {
 	return r.Account, err
 }
 
+// isBounce reports whether an error of routeMail refuses the mail for good.
+func isBounce(err error) bool {
+	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, smtp.ErrNotLocal)
+}
+
 // expectReceiver checks who gets the mail for a name at the firm. With 0 it must bounce.
 func (s *shop) expectReceiver(local string, want mailstore.AccountID) {
 	s.Helper()
 	got, err := s.routeMail(local)
 	if want == 0 {
-		s.Is(err, mailstore.ErrNoAddress)
+		if !isBounce(err) {
+			s.Fatalf("the mail for %s does not bounce: %v", local, err)
+		}
 	} else if err != nil || got != want {
 		s.Fatalf("mail for %s goes to %v, want %v; error %v", local, got, want, err)
 	}

@@ -307,7 +307,7 @@ func TestNewOwner(t *testing.T) {
 	s.publishZone(ourMX, s.Bo)
 	s.expectCheck(s.Anna, Lapsed)
 	for _, local := range []string{"info", "caught", "postmaster"} {
-		if to, err := s.routeMail(local); err == nil || errors.Is(err, mailstore.ErrNoAddress) {
+		if to, err := s.routeMail(local); err == nil || isBounce(err) {
 			t.Errorf("mail for %s is not deferred: account %v, error %v", local, to, err)
 		}
 	}

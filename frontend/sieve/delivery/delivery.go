@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/brand"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sieve/scriptcache"
@@ -38,10 +39,9 @@ const maxHops = 50
 // Config configures a Runner. All fields but MailLog and Fair are required.
 type Config struct {
 	Lookup *lookup.Reader
-	// Outgoing gives an envelope the node's limits for the outbound queue.
-	Outgoing func(mailstore.AccountID, mailstore.Envelope) *commit.Outgoing
-	// Sign is sign.Keys.Sign.
-	Sign          func(domain string, raw []byte) ([]byte, error)
+	// Keys signs the mail that scripts send, and Queue takes it.
+	Keys          *sign.Keys
+	Queue         *queue.Runner
 	Host, Version string
 	MailLog       *maillog.Log
 	// Fair is charged for runs and their actions.

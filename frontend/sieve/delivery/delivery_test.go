@@ -13,7 +13,10 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/mailauth/sign/signtest"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
@@ -27,30 +30,29 @@ var ctx = context.Background()
 // world is a store with the account anna@example.org.
 type world struct {
 	*testing.T
-	s       *storetest.Stack
-	a       *lookup.Account
-	runner  *delivery.Runner
-	limits  commit.SendLimits
-	signErr error
+	s        *storetest.Stack
+	a        *lookup.Account
+	runner   *delivery.Runner
+	outbound *queue.Runner
+	keys     signtest.EveryDomain
 }
 
 func newWorld(t *testing.T, script string) *world {
 	w := &world{T: t, s: storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})}
 	w.a = w.s.Account("anna@example.org", "secret")
+	w.outbound = queue.New(queue.Config{})
 	w.runner = delivery.New(delivery.Config{
 		Lookup: w.s.Lookup,
-		Outgoing: func(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
-			return &commit.Outgoing{Account: a, Envelope: e, Limits: w.limits}
-		},
-		Sign: func(domain string, _ []byte) ([]byte, error) {
-			return []byte("DKIM-Signature: d=" + domain + "\r\n"), w.signErr
-		},
+		Queue:  w.outbound,
+		Keys:   sign.NewKeys(&w.keys),
 	})
 	if script != "" {
 		w.activate(script)
 	}
 	return w
 }
+
+func (w *world) setLimits(l commit.SendLimits) { w.outbound.Reconfigure(queue.Config{Limits: l}) }
 
 func (w *world) put(name, script string) {
 	testkit.NoError(w, w.s.Commit.PutScript(ctx, w.a, name, []byte(`require ["`+strings.Join(sieve.Extensions(), `","`)+`"];`+script)))
@@ -165,7 +167,7 @@ func TestOutcomeIsOneEntry(t *testing.T) {
 				t.Errorf("redirect %+v %q", e.Envelope, text)
 			}
 		case "bo@remote.example":
-			if e.From != "" || !strings.HasPrefix(text, "DKIM-Signature: d=example.org\r\n") || text != texts[2] {
+			if e.From != "" || !strings.HasPrefix(signtest.ShortenSignatures(text), "DKIM-Signature: d=example.org\r\n") || text != texts[2] {
 				t.Errorf("reply %+v %q", e.Envelope, text)
 			}
 		}
@@ -252,7 +254,7 @@ func TestScriptRunsForEachAddress(t *testing.T) {
 
 func TestReplyThatCannotBeSignedKeeps(t *testing.T) {
 	w := newWorld(t, `vacation "away";`)
-	w.signErr = errors.New("damaged key")
+	w.keys.Err = errors.New("damaged key")
 	w.deliver("1")
 	w.want("INBOX+$SieveFailed INBOX", 0)
 }
@@ -336,14 +338,14 @@ func TestRejectWithoutDialogueIsJunk(t *testing.T) {
 
 func TestRedirectThatCannotLeaveKeeps(t *testing.T) {
 	w := newWorld(t, `redirect "carl@other.example";`)
-	w.limits.Entries = 1
+	w.setLimits(commit.SendLimits{Entries: 1})
 	w.deliver("1")
 	if w.want("", 1); !w.queue()[0].Sole {
 		t.Fatal("a failure would lose the message")
 	}
 	w.deliver("2") // the queue is full
 	w.want("INBOX", 1)
-	w.limits.Entries = 0
+	w.setLimits(commit.SendLimits{Entries: 0})
 	testkit.NoError(t, w.try(w.filter("X-Loop: "+w.readLoopMark()+"\r\n"+mail("3"))))
 	junk := w.filter(mail("4"))
 	junk.Junk, junk.Mailbox = true, "Junk"
@@ -405,7 +407,7 @@ func TestRedirectSignsSubmittedMail(t *testing.T) {
 	f := w.filter("From: bo@example.org\r\n\r\ntext\r\n")
 	f.Message.Unsigned = true
 	testkit.NoError(t, w.try(f))
-	if text := w.read(w.queue()[0].Open(ctx)); !strings.Contains(text, "\r\nDKIM-Signature: d=example.org\r\nFrom:") {
+	if text := w.read(w.queue()[0].Open(ctx)); !strings.Contains(signtest.ShortenSignatures(text), "\r\nDKIM-Signature: d=example.org\r\nFrom:") {
 		t.Fatal(text)
 	}
 }

@@ -96,7 +96,7 @@ func TestAcceptedMessageIsNeverLost(t *testing.T) {
 				first.MayReject = false
 				testkit.NoError(w, w.try(&first))
 			case "queue full":
-				w.limits.Bytes = 1
+				w.setLimits(commit.SendLimits{Bytes: 1})
 			case "suspended":
 				testkit.NoError(w, w.s.Commit.SuspendAccount(ctx, w.a.ID()))
 			case "frozen":
@@ -109,7 +109,8 @@ func TestAcceptedMessageIsNeverLost(t *testing.T) {
 			stored := count() > before
 			// A failed entry returns the message only if it is marked as the sole copy.
 			queued := slices.ContainsFunc(w.queue(), func(e *lookup.Entry) bool { return e.Sole && obstacle != "frozen" })
-			switch w.limits.Bytes = 0; obstacle {
+			w.setLimits(commit.SendLimits{})
+			switch obstacle {
 			case "suspended":
 				testkit.NoError(w, w.s.Commit.ResumeAccount(ctx, w.a.ID()))
 			case "frozen":

@@ -16,7 +16,7 @@ import (
 func newLimitedWorld(t *testing.T, script string) *world {
 	w := newWorld(t, `if header :matches "message-id" "<*@*" { }`+script)
 	w.s.Advance(w.s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(w.s.Now()))
-	w.limits = commit.SendLimits{Recipients: 4, NewRecipients: 2}
+	w.setLimits(commit.SendLimits{Recipients: 4, NewRecipients: 2})
 	return w
 }
 

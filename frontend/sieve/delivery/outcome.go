@@ -117,7 +117,7 @@ func (f *Filter) addRedirects(ctx context.Context, o *commit.Outcome, a *lookup.
 			return err
 		}
 		e.Sole = sole
-		send := f.Runner.cfg.Outgoing(a.ID(), e)
+		send := f.Runner.cfg.Queue.Outgoing(a.ID(), e)
 		send.Note = "redirect"
 		if r.Computed {
 			send.Cause = commit.CauseComputed
@@ -185,7 +185,7 @@ func (f *Filter) redirectEnvelope(
 	}
 	var signatures []byte
 	if m.Unsigned && facts.Domain != "" && m.HeaderLen < len(m.Raw) {
-		signatures, err = f.Runner.cfg.Sign(facts.Domain, m.Raw)
+		signatures, err = f.Runner.cfg.Keys.Sign(facts.Domain, m.Raw)
 		if err != nil {
 			return mailstore.Envelope{}, err
 		}
@@ -209,7 +209,7 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	if e.To == nil {
 		return effect, nil
 	}
-	signatures, err := f.Runner.cfg.Sign(address.FindDomain(mail.From), mail.Raw)
+	signatures, err := f.Runner.cfg.Keys.Sign(address.FindDomain(mail.From), mail.Raw)
 	if err != nil {
 		return commit.Effect{}, err
 	}
@@ -220,7 +220,7 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	e.Automatic = true
 	e.RequireTLS = f.Message.RequireTLS
 	effect.Message = &m
-	effect.Send = f.Runner.cfg.Outgoing(a.ID(), e)
+	effect.Send = f.Runner.cfg.Queue.Outgoing(a.ID(), e)
 	if mail.Vacation {
 		effect.Send.Cause = commit.CauseReply
 	} else if mail.Computed {

@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -107,8 +108,7 @@ func TestCompare(t *testing.T) {
 // The log is not encrypted, so it has no mail address, whichever setting holds one.
 func TestLogHasNoAddress(t *testing.T) {
 	m := newManager(t, storetest.New(t))
-	m.IsUnknown = func(context.Context, string) bool { return false }
-	m.ListContactNotes = func(context.Context, string) []condition.Condition { return nil }
+	m.Courier = &alert.Courier{Lookup: m.Lookup}
 	var log strings.Builder
 	m.Log = slog.New(slog.NewTextHandler(&log, nil))
 	values := map[string]string{
