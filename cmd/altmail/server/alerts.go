@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
@@ -145,7 +146,7 @@ func (n *Node) findContact(ctx context.Context, address string) (contact, error)
 		return contact{}, err
 	}
 	if unknown || t.Status != lookup.Active {
-		address, err = n.reportFrom()
+		address, err = report.FindSender(ctx, n.lookup)
 		if err != nil {
 			return contact{}, err
 		}
@@ -225,7 +226,7 @@ func (n *Node) isRestricted(ctx context.Context, c contact, size int) (bool, err
 // postmaster gets the bounce. For a restricted account it is stored and forwarded at once, because
 // a restriction never blocks its own notice (H28).
 func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) error {
-	from, err := n.reportFrom()
+	from, err := report.FindSender(ctx, n.lookup)
 	if err != nil {
 		return err
 	}

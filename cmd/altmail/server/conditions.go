@@ -119,45 +119,6 @@ var (
 		Meaning:  "A classifier had to forget deleted mail, and the remaining mail has too few lessons. More spam reaches INBOX than before.",
 		Remedy:   "Keep junk for longer with `altmail plan set --expire-junk`. It ends when users have sorted enough mail.",
 	})
-	sendingBlocked = condition.Define(condition.Kind{
-		Code:        "sending_blocked",
-		Severity:    condition.Problem,
-		Meaning:     "A node cannot send, and leaves outgoing mail to the other nodes.",
-		Remedy:      "Run `altmail config check` there.",
-		Restriction: "no node can send to other servers",
-	})
-	relayFailing = condition.Define(condition.Kind{
-		Code:     "relay_failing",
-		Severity: condition.Warning,
-		Subject:  "the domain",
-		Meaning:  "A node cannot pass incoming mail to the other server of a domain that is partly here. The senders keep that mail.",
-		Remedy:   "Repair that server, or give its address with `altmail route set DOMAIN --relay HOST:PORT`.",
-	})
-	senderBlocklisted = condition.Define(condition.Kind{
-		Code:     "sender_blocklisted",
-		Severity: condition.Problem,
-		Meaning:  "Other servers refuse a node's address as blocklisted.",
-		Remedy:   "Ask for delisting. Until then, run `altmail route set DOMAIN --via NODE`.",
-	})
-	queueHeld = condition.Define(condition.Kind{
-		Code:     "queue_held",
-		Severity: condition.Problem,
-		Subject:  "the reason",
-		Meaning:  "Outgoing mail is held for your review.",
-		Remedy:   "Run `altmail queue list`, then release or delete the entries.",
-	})
-	smarthostFailing = condition.Define(condition.Kind{
-		Code:     "smarthost_failing",
-		Severity: condition.Problem,
-		Meaning:  "Mail has waited for the smarthost for more than four minutes.",
-		Remedy:   "`altmail queue list` shows the replies.",
-	})
-	queueLong = condition.Define(condition.Kind{
-		Code:     "queue_long",
-		Severity: condition.Problem,
-		Meaning:  "At least 100 entries wait in the outbound queue, one for more than an hour.",
-		Remedy:   "`altmail queue list` shows the replies.",
-	})
 	backupOverdue = condition.Define(condition.Kind{
 		Code:     "backup_overdue",
 		Severity: condition.Warning,

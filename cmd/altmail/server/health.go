@@ -26,7 +26,7 @@ const moreSpace = "use a larger disk or a bucket for old mail (altmail bucket at
 
 // localProblems returns this node's problems outside its groups.
 func (n *Node) localProblems() (out []condition.Condition) {
-	out = slices.Concat(n.intakeWarnings(), n.senderWarnings(), n.listRelayWarnings(), n.junkWarnings(), n.audit.Floods())
+	out = slices.Concat(n.intakeWarnings(), n.sender.runner.ListNodeWarnings(), n.sender.relays.ListWarnings(), n.junkWarnings(), n.audit.Floods())
 	hasSpace, reads := n.bodies.Disk()
 	if !reads {
 		out = append(out, diskFailing.New("",
@@ -142,7 +142,7 @@ func (n *Node) describeQueue() admin.Overview {
 			Held:          uint32(queued.Entries - waiting),
 			OldestSeconds: uint32(queued.Oldest.Seconds()),
 		},
-		Conditions: n.queueProblems(queued),
+		Conditions: queued.ListProblems(n.currentConfig().Outbound.Smarthost),
 	}
 }
 

@@ -2,17 +2,13 @@ package server
 
 import (
 	"context"
-	"fmt"
-	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
@@ -23,7 +19,6 @@ import (
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
-	"altmail.se/altmail/mailstore/lookup"
 )
 
 // replyTime is how long a stopping node waits for other servers' replies to messages
@@ -70,7 +65,6 @@ func (n *Node) createSender() error {
 	s := &n.sender
 	store := domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}
 	s.resolver = client.Resolver
-	s.reports = n.newReporter(client)
 	s.routes = queue.NewRouteTable(store)
 	client.Log = n.log
 	client.IsClusterHost = n.isClusterHost
@@ -101,6 +95,7 @@ func (n *Node) createSender() error {
 	s.runner = queue.New(s.runnerConfig)
 	s.relays = &queue.Relays{Runner: s.runner}
 	s.keys = sign.NewKeys(n.lookup)
+	s.reports = n.newReporter(client)
 	s.sieve = delivery.New(delivery.Config{
 		Brand:   n.describeBrand,
 		Lookup:  n.lookup,
@@ -205,69 +200,6 @@ func (n *Node) startSender() {
 func (s *sender) stop() {
 	s.cancel()
 	s.running.Wait()
-}
-
-// senderWarnings returns this node's obstacles to sending. Without queued mail, those of its
-// connectivity are only logged, so that a cluster that never sends stays healthy.
-func (n *Node) senderWarnings() (out []condition.Condition) {
-	if warnings, blocked := n.sender.runner.Blocked(); blocked {
-		out = append(out, sendingBlocked.New("", "it leaves outgoing mail to the other nodes; %s. "+
-			"Run altmail config check there; altmail queue list shows what waits", strings.Join(warnings, "; ")))
-	}
-	if all := n.sender.runner.Blocklistings(); len(all) > 0 {
-		b := all[0]
-		others := ""
-		if len(all) > 1 {
-			others = fmt.Sprintf(" and %d more", len(all)-1)
-		}
-		out = append(out, senderBlocklisted.New("",
-			"its address is refused as blocklisted (such as by %s%s: %q), so that mail waits for a node that is accepted. Ask for delisting; "+
-				"until then: altmail route set %s --via NODE, or --relay HOST:PORT", b.Host, others, b.Reply, b.Domain))
-	}
-	return out
-}
-
-// listRelayWarnings returns a line for each domain whose other server this node could not use.
-func (n *Node) listRelayWarnings() (out []condition.Condition) {
-	faults, err := n.sender.relays.ListFaults()
-	if err != nil {
-		return []condition.Condition{condition.Unreadable.New("routes", "the routes cannot be read; run: altmail check")}
-	}
-	for _, domain := range slices.Sorted(maps.Keys(faults)) {
-		location, err := n.lookup.LocateDomain(domain)
-		if err == nil && location != lookup.Partly { // the move has ended
-			continue
-		}
-		out = append(out, relayFailing.New(domain,
-			"it defers incoming mail for the other server of %s (%s); repair that server, or see altmail route list", domain, faults[domain]))
-	}
-	return out
-}
-
-// queueProblems returns the lines of cluster status about the outbound queue.
-func (n *Node) queueProblems(s queue.Stats) (out []condition.Condition) {
-	for reason, entries := range s.Held {
-		hold := mailstore.Hold(reason)
-		if entries == 0 || hold == mailstore.NotHeld {
-			continue
-		}
-		why := hold.String()
-		if hold == mailstore.HoldLimit {
-			why += ": " + s.Limits.String()
-		}
-		out = append(out, queueHeld.New(hold.String(),
-			"held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
-	}
-	if host := n.currentConfig().Outbound.Smarthost; host != "" && s.Deferred > 4*time.Minute {
-		out = append(out, smarthostFailing.New("",
-			"mail waits for the smarthost %s; altmail queue list shows the replies, and altmail config set outbound.smarthost changes it", host))
-	}
-	// One dead domain is normal. Old mail together with a long queue is not.
-	if waiting := s.Held[mailstore.NotHeld]; waiting >= 100 && s.Oldest > time.Hour {
-		out = append(out, queueLong.New("",
-			"%d entries wait in the outbound queue, the oldest for %s; altmail queue list shows the replies", waiting, s.Oldest.Round(time.Minute)))
-	}
-	return out
 }
 
 func (n *Node) queueMetrics(gauge gaugeFunc, count countFunc) {

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/message/notice"
 	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
@@ -245,7 +246,7 @@ func (s *Notifier) ForgetAttempts() { s.replacedOps.Clear() }
 // counts against the account and waits in its queue, so that it delays nobody else. No limit stops
 // it, so it is not for notices that a user can cause at will.
 func (s *Notifier) relayNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error {
-	from, err := FindReportSender(ctx, s.Lookup)
+	from, err := report.FindSender(ctx, s.Lookup)
 	if err != nil {
 		return err
 	}
@@ -273,20 +274,4 @@ func (s *Notifier) signNotice(from string, raw []byte) (commit.Message, mailstor
 	}
 	m, err := ingest.Message(slices.Concat(fields, raw))
 	return m, mailstore.Envelope{From: from, Report: true, EightBit: facts.EightBit, UTF8: facts.UTF8}, err
-}
-
-// FindReportSender returns the postmaster address in the domain of the default postmaster.
-func FindReportSender(ctx context.Context, r *lookup.Reader) (string, error) {
-	t, err := r.Postmaster()
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return "", errors.New("reports need a default postmaster; choose one with altmail domain postmaster")
-	}
-	if err != nil {
-		return "", err
-	}
-	a, err := r.Open(ctx, t.Account)
-	if err != nil {
-		return "", err
-	}
-	return "postmaster@" + address.FindDomain(a.Address()), nil
 }

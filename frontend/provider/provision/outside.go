@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
@@ -61,7 +62,7 @@ func (s *Notifier) queueAsPostmaster(ctx context.Context, to, subject, text stri
 func (s *Notifier) queueForOutside(
 	ctx context.Context, owner mailstore.AccountID, to mailstore.Addressee, subject, text string,
 ) error {
-	from, err := FindReportSender(ctx, s.Lookup)
+	from, err := report.FindSender(ctx, s.Lookup)
 	if err != nil {
 		return err
 	}

@@ -38,9 +38,7 @@ type Config struct {
 	Cluster string
 	// Leader reports whether this node should send the reports.
 	Leader func() bool
-	// From returns the address that reports come from.
-	From func() (string, error)
-	// Send queues a message with a DKIM signature. It must queue it only
+	// Send is Outbox.SendReport. It must queue a message only
 	// once if op is repeated within a day.
 	Send func(ctx context.Context, op cluster.OpID, from, to string, message []byte) error
 	// Now is the clock. Default: time.Now.

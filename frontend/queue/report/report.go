@@ -47,7 +47,7 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	if len(due) == 0 {
 		return nil
 	}
-	from, err := r.cfg.From()
+	from, err := FindSender(ctx, r.cfg.Store.Lookup)
 	if err != nil {
 		return err
 	}

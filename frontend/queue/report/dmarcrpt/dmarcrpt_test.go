@@ -43,12 +43,12 @@ func TestOneReportFromAllNodes(t *testing.T) {
 	testkit.NoError(t, err)
 	stack, now := storetest.New(t), time.Date(2026, 3, 2, 12, 5, 0, 0, time.UTC)
 	store := domaintable.Store{Lookup: stack.Lookup, Commit: stack.Commit, Ring: stack.Ring}
+	testkit.NoError(t, stack.Commit.SetPostmaster(t.Context(), stack.AddAccount("anna@example.org", "secret")))
 	ops, queued := map[cluster.OpID]bool{}, map[string][]byte{}
 	node := func() *Reporter {
 		return New(report.Config{
 			Store: store, Log: slog.New(slog.DiscardHandler), Cluster: "first", Now: func() time.Time { return now },
-			Leader: func() bool { return true }, From: func() (string, error) { return "postmaster@example.org", nil },
-			Send: func(_ context.Context, op cluster.OpID, _, to string, message []byte) error {
+			Leader: func() bool { return true }, Send: func(_ context.Context, op cluster.OpID, _, to string, message []byte) error {
 				ops[op], queued[to] = true, message
 				return nil
 			},

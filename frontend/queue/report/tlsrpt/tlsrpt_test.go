@@ -45,8 +45,10 @@ type world struct {
 }
 
 func newWorld(t *testing.T) *world {
+	s := storetest.New(t)
+	testkit.NoError(t, s.Commit.SetPostmaster(t.Context(), s.AddAccount("anna@example.org", "secret")))
 	return &world{
-		Stack: storetest.New(t), t: t, now: time.Date(2026, 3, 2, 12, 5, 0, 0, time.UTC),
+		Stack: s, t: t, now: time.Date(2026, 3, 2, 12, 5, 0, 0, time.UTC),
 		cluster: "first", record: "v=TLSRPTv1; rua=mailto:tls@example.net", queued: map[cluster.OpID][]byte{},
 	}
 }
@@ -67,7 +69,6 @@ func (w *world) node(leader bool) *Reporter {
 	return New(Config{DNS: w, Config: report.Config{
 		Store: domaintable.Store{Lookup: w.Lookup, Commit: w.Commit, Ring: w.Ring}, Log: slog.New(slog.DiscardHandler),
 		Cluster: w.cluster, Leader: func() bool { return leader },
-		From: func() (string, error) { return "postmaster@example.org", nil },
 		Send: func(_ context.Context, op cluster.OpID, _, _ string, message []byte) error {
 			if w.queued[op] == nil {
 				w.queued[op] = message

@@ -1,4 +1,4 @@
-package server
+package report
 
 import (
 	"bytes"
@@ -15,13 +15,12 @@ import (
 
 func TestReportIsSignedAndQueuedOnce(t *testing.T) {
 	s, ctx := storetest.New(t), t.Context()
-	n := &Node{ctx: ctx, mailAPI: mailAPI{lookup: s.Lookup, commit: s.Commit}}
-	n.sender.runner, n.sender.keys = queue.New(queue.Config{}), sign.NewKeys(s.Lookup)
+	o := Outbox{Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(s.Lookup), Queue: queue.New(queue.Config{})}
 	testkit.NoError(t, s.Commit.SetPostmaster(ctx, s.AddAccount("anna@example.org", "secret")))
-	from, err := n.reportFrom()
+	from, err := FindSender(ctx, s.Lookup)
 	testkit.NoError(t, err)
 	op, raw := commit.NewOp(), []byte("From: <"+from+">\r\nTLS-Required: No\r\n\r\nReport.\r\n")
-	if n.sendReport(ctx, op, from, "tls@example.net", raw) == nil {
+	if o.SendReport(ctx, op, from, "tls@example.net", raw) == nil {
 		t.Fatal("a report was queued without a signature")
 	}
 
@@ -32,9 +31,9 @@ func TestReportIsSignedAndQueuedOnce(t *testing.T) {
 		keys.Activate(time.Now())
 		return keys.Encode()
 	}))
-	testkit.NoError(t, n.sendReport(ctx, op, from, "tls@example.net", raw))
+	testkit.NoError(t, o.SendReport(ctx, op, from, "tls@example.net", raw))
 	s.Advance(22 * time.Hour)
-	testkit.NoError(t, n.sendReport(ctx, op, from, "tls@example.net", raw))
+	testkit.NoError(t, o.SendReport(ctx, op, from, "tls@example.net", raw))
 
 	var entries []*lookup.Entry
 	testkit.NoError(t, s.Lookup.Queue(ctx, lookup.QueueFilter{}, func(e *lookup.Entry) error { entries = append(entries, e); return nil }))
