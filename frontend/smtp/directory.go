@@ -324,3 +324,8 @@ func (s *Server) refreshDirectory() {
 		}
 	})
 }
+
+// IsUnknownAddress reports whether an error says that an address does not exist.
+func IsUnknownAddress(err error) bool {
+	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
+}

@@ -20,6 +20,7 @@ import (
 // rules has the rules for accounts and domains, which the admin API and the user's page apply.
 type rules struct {
 	provision *provision.Rules
+	courier   *alert.Courier
 	domains   *domain.Service
 	dnsCheck  *domain.Monitor
 	publisher *publish.Publisher
@@ -46,6 +47,16 @@ func (n *Node) createRules() error {
 		DNS:          n.readDNSSettings,
 	}
 	n.dnsCheck = &domain.Monitor{Service: n.domains}
+	n.courier = &alert.Courier{
+		Lookup:  n.lookup,
+		Commit:  n.commit,
+		Domains: n.domains,
+		Keys:    n.sender.keys,
+		Queue:   n.sender.runner,
+		Host:    n.cfg.Host(),
+		Log:     n.log,
+	}
+	n.settings.Courier = n.courier
 	n.provision = provision.New(provision.Config{
 		Lookup:     n.lookup,
 		Commit:     n.commit,
@@ -82,7 +93,7 @@ func (n *Node) createRules() error {
 
 func (n *Node) alertContact(ctx context.Context, op cluster.OpID, contact, subject, text string) error {
 	mail := &alert.Mail{ID: hex.EncodeToString(op[:]), Date: n.clock.now().Unix(), Subject: subject, Body: text}
-	return n.queueAlert(ctx, contact, mail)
+	return n.courier.QueueMail(ctx, contact, mail)
 }
 
 func (n *Node) readAccountPolicy() provision.Policy {

@@ -132,16 +132,4 @@ var (
 		Remedy:      "Repeat the changes that it has undone, such as new passwords, then run `altmail cluster open`.",
 		Restriction: "logins are closed",
 	})
-	contactUnresolved = condition.Define(condition.Kind{
-		Code:     "contact_unresolved",
-		Severity: condition.Note,
-		Meaning:  "The account behind `provider.contact` cannot be found, so it may get no alerts.",
-		Remedy:   "Run `altmail config set provider.contact ADDRESS`.",
-	})
-	contactLocal = condition.Define(condition.Kind{
-		Code:     "contact_local",
-		Severity: condition.Note,
-		Meaning:  "`provider.contact` is on this cluster, so it hears of a lost majority only afterwards.",
-		Remedy:   "Choose an address at another provider, or use `altmail address forward`.",
-	})
 )

@@ -127,7 +127,7 @@ func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice)
 		read("group-addresses", n.provision.Addresses.ListGroupWarnings),
 		read("billing", func() []condition.Condition { return n.billing.SummarizeBilling(ctx) }),
 		listFilterNotes(n.currentConfig().Junk),
-		read("contact", func() []condition.Condition { return n.listContactNotes(ctx, contact) }),
+		read("contact", func() []condition.Condition { return n.courier.ListContactNotes(ctx, contact) }),
 	)
 	return admin.Overview{Queue: queue.Queue, Backup: backup.Backup, Conditions: conditions}
 }

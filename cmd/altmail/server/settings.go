@@ -1,8 +1,6 @@
 package server
 
 import (
-	"context"
-	"errors"
 	"os"
 	"os/signal"
 	"syscall"
@@ -11,8 +9,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/message/brand"
-	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/address"
 )
 
 // currentConfig returns the configuration in effect. The caller must not modify it.
@@ -27,8 +23,7 @@ func (n *Node) connectSettings() error {
 	m.Audit = n.audit
 	m.Reports = n.members.Reports
 	m.Members = n.members.Store.Nodes
-	m.IsUnknown = n.isUnknown
-	m.ListContactNotes = n.listContactNotes
+	m.Directory = n.newSMTPDirectory()
 	m.Log = n.log
 	m.Follow(func(cfg *config.Config) error {
 		n.node.SetRetention(groupTuning(cfg))
@@ -80,22 +75,3 @@ func (n *Node) describeProvider() domain.Provider {
 }
 
 func (n *Node) describeBrand() brand.Provider { return n.provision.Settings.DescribeBrand() }
-
-// isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
-func (n *Node) isUnknown(ctx context.Context, addr string) bool {
-	local, domain, _ := address.Split(addr)
-	ours, err := n.lookup.IsDeliveredHere(addr)
-	if err != nil {
-		return meansUnknown(err)
-	}
-	if !ours {
-		return false
-	}
-	_, err = n.newSMTPDirectory().Route(ctx, local, domain, 0)
-	return meansUnknown(err)
-}
-
-// meansUnknown reports whether an error says that an address does not exist.
-func meansUnknown(err error) bool {
-	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
-}

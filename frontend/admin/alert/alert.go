@@ -11,6 +11,7 @@ package alert
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -94,28 +95,39 @@ type Config struct {
 	// Contact returns the address to mail, or "".
 	Contact func() string
 	Status  func(context.Context) (Status, error)
-	// Queue queues a mail, once for each Mail.Op. After an error other than
+	// Queue is Courier.QueueMail. It queues a mail once for each Mail.Op. After an error other than
 	// cluster.ErrUnavailable, it is not queued.
 	Queue func(ctx context.Context, to string, m *Mail) error
-	// SendDirectly sends a mail without the queue.
+	// SendDirectly is Courier.SendDirectly.
 	SendDirectly func(ctx context.Context, to string, m *Mail) error
-	// Outage is the last value that SaveOutage got. SaveOutage(nil) deletes it. A Mailer without
-	// SaveOutage leaves outages to another one.
-	Outage     *Outage
-	SaveOutage func(*Outage) error
+	// Outages may be nil. Such a Mailer leaves outages to another one.
+	Outages *OutageStore
+	Log     *slog.Logger
 }
 
 // Mailer watches the status on one node.
 type Mailer struct {
 	Config
+	outage  *Outage              // as Outages has it
 	present map[string]time.Time // since when a line that is news has been in the status
 	absent  map[string]time.Time // since when a mailed line has not been there
 	stuck   time.Time            // since when the cluster cannot commit
 	retry   time.Time            // of a mail that failed
 }
 
-// New returns a Mailer.
-func New(c Config) *Mailer { return &Mailer{Config: c} }
+// New returns a Mailer, which continues a saved outage.
+func New(c Config) *Mailer {
+	m := &Mailer{Config: c}
+	if c.Outages == nil {
+		return m
+	}
+	var err error
+	m.outage, err = c.Outages.loadOutage()
+	if err != nil {
+		c.Log.Warn("could not read the note of an outage; it may be mailed again", "err", err)
+	}
+	return m
+}
 
 // Step reads the status, and sends the mail that is due.
 func (m *Mailer) Step(ctx context.Context) (job.Result, error) {
@@ -353,8 +365,8 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 		m.stuck = now
 	}
 	isDue := now.Sub(m.stuck) >= grace && !now.Before(m.retry)
-	isMailed := m.Outage != nil && m.Outage.Mailed
-	if !isDue || isMailed || !status.isFirst() || m.SaveOutage == nil {
+	isMailed := m.outage != nil && m.outage.Mailed
+	if !isDue || isMailed || !status.isFirst() || m.Outages == nil {
 		return nil
 	}
 	if l := known.Lines[outageKey]; l.isOpen() && l.Begins >= flapAt {
@@ -372,30 +384,30 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 	}
 	mail := composeMail(now, status.Self, changes{begun: slices.Collect(maps.Values(told))}, len(lines)+1)
 	err := m.SendDirectly(ctx, contact, mail)
-	m.Outage = &Outage{Lines: told, Mailed: true}
+	m.outage = &Outage{Lines: told, Mailed: true}
 	if err != nil {
 		// The contact learns of the outage at least when it ends.
-		m.Outage = &Outage{Lines: map[string]line{outageKey: outage}}
+		m.outage = &Outage{Lines: map[string]line{outageKey: outage}}
 		m.retry = now.Add(retryPause)
 	}
-	return errors.Join(err, m.SaveOutage(m.Outage))
+	return errors.Join(err, m.Outages.saveOutage(m.outage))
 }
 
 // recordOutage adds the lines of a past outage to the record, so that the leader mails their end.
 func (m *Mailer) recordOutage(ctx context.Context, contact string, status Status, former state) error {
-	if m.Outage == nil {
+	if m.outage == nil {
 		return nil
 	}
 	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
 		s.setContact(contact)
 		// If the others have reported this node, they had a majority without it.
 		missed := s.Lines[makeKey(condition.NodeDown.Code, status.Self, "")]
-		began := m.Outage.Lines[outageKey].Began
+		began := m.outage.Lines[outageKey].Began
 		formerMailed := slices.ContainsFunc(former.Mailed, func(at int64) bool { return at > began })
-		if !m.Outage.Mailed && (missed.isOpen() || missed.Ended > began || formerMailed) {
+		if !m.outage.Mailed && (missed.isOpen() || missed.Ended > began || formerMailed) {
 			return nil
 		}
-		for key, l := range m.Outage.Lines {
+		for key, l := range m.outage.Lines {
 			if !s.Lines[key].isOpen() {
 				s.open(key, l, time.Unix(l.Began, 0))
 			}
@@ -405,7 +417,7 @@ func (m *Mailer) recordOutage(ctx context.Context, contact string, status Status
 	if err != nil {
 		return err
 	}
-	m.Outage = nil
+	m.outage = nil
 	m.retry = time.Time{}
-	return m.SaveOutage(nil)
+	return m.Outages.saveOutage(nil)
 }

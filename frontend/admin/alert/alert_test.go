@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -65,7 +66,8 @@ func newWorld(t *testing.T) *world {
 				}
 				return w.offline
 			},
-			SaveOutage: func(o *Outage) error { w.configs[i].Outage = o; return nil },
+			Outages: &OutageStore{Dir: t.TempDir(), Ring: store.Ring},
+			Log:     slog.New(slog.NewTextHandler(t.Output(), nil)),
 		}
 	}
 	w.restart()

@@ -15,6 +15,8 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -119,7 +121,7 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 		return nil, invalidArgument(err)
 	}
 	contact := q.parsed.Provider.Contact
-	if config.IsAddress(contact) && m.IsUnknown(ctx, contact) {
+	if config.IsAddress(contact) && m.isUnknown(ctx, contact) {
 		return nil, invalidArgument(fmt.Errorf("provider.contact: %s does not exist; type an address at another provider, or first run altmail account add %[1]s", contact))
 	}
 	if err := m.checkPlan(ctx, q.parsed.Accounts.DefaultPlan); err != nil {
@@ -153,7 +155,7 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 	}
 	out := m.awaitNodes(ctx, stored, q.keys)
 	if contact != "" {
-		out.Notes = condition.ListTexts(m.ListContactNotes(ctx, contact))
+		out.Notes = condition.ListTexts(m.Courier.ListContactNotes(ctx, contact))
 	}
 	if support, ok := strings.CutPrefix(q.parsed.Provider.SupportURL, "mailto:"); ok {
 		out.Notes = append(out.Notes, m.listSupportNotes(ctx, support)...)
@@ -181,7 +183,7 @@ func (m *Manager) listSupportNotes(ctx context.Context, address string) []string
 	if !isLocal {
 		return nil
 	}
-	if m.IsUnknown(ctx, address) {
+	if m.isUnknown(ctx, address) {
 		return []string{fmt.Sprintf("%[1]s is reserved, but no account gets its mail; run: altmail address add ACCOUNT %[1]s", address)}
 	}
 	target, _, err := m.Lookup.FindForwards(ctx, address)
@@ -328,4 +330,18 @@ func (m *Manager) checkPlan(ctx context.Context, name string) error {
 		return invalidArgument(fmt.Errorf("accounts.default_plan: there is no plan %.50q; see altmail plan list", name))
 	}
 	return nil
+}
+
+// isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
+func (m *Manager) isUnknown(ctx context.Context, addr string) bool {
+	local, domain, _ := address.Split(addr)
+	ours, err := m.Lookup.IsDeliveredHere(addr)
+	if err != nil {
+		return smtp.IsUnknownAddress(err)
+	}
+	if !ours {
+		return false
+	}
+	_, err = m.Directory.Route(ctx, local, domain, 0)
+	return smtp.IsUnknownAddress(err)
 }

@@ -17,6 +17,8 @@ import (
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -46,11 +48,10 @@ type Manager struct {
 	// Reports returns the reports of the members that answer.
 	Reports func(context.Context) map[cluster.NodeID]member.NodeReport
 	Members func() ([]member.Node, error)
-	// IsUnknown reports whether an address is in a domain of the cluster and does not exist.
-	IsUnknown func(ctx context.Context, address string) bool
-	// ListContactNotes returns the reasons why an address would miss alerts.
-	ListContactNotes func(ctx context.Context, address string) []condition.Condition
-	Log              *slog.Logger
+	// Directory finds out whether an address exists, and Courier whether it would miss alerts.
+	Directory smtp.Directory
+	Courier   *alert.Courier
+	Log       *slog.Logger
 
 	loaded       bool // Load was called
 	appliers     []func(*config.Config) error

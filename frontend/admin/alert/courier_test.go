@@ -1,13 +1,11 @@
-package server
+package alert
 
 import (
 	"slices"
 	"testing"
 
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/server/settings"
-	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore/commit"
@@ -15,21 +13,25 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-// contactFixture is a node with the postmaster anna@example.org and the contact bo@example.org.
+// contactFixture is a cluster with the postmaster anna@example.org and the contact bo@example.org.
 type contactFixture struct {
 	*testing.T
-	stack *storetest.Stack
-	node  *Node
-	bo    *lookup.Account
+	stack   *storetest.Stack
+	courier *Courier
+	bo      *lookup.Account
 }
 
 func newContactFixture(t *testing.T) *contactFixture {
 	s := storetest.New(t)
-	cfg := config.Default()
-	n := &Node{ctx: t.Context(), mailAPI: mailAPI{lookup: s.Lookup, commit: s.Commit}, cfg: cfg, settings: settings.New(cfg)}
-	n.sender.runner = queue.New(queue.Config{})
-	n.sender.keys = sign.NewKeys(s.Lookup)
-	f := &contactFixture{T: t, stack: s, node: n}
+	courier := &Courier{
+		Lookup:  s.Lookup,
+		Commit:  s.Commit,
+		Domains: &domain.Service{},
+		Keys:    sign.NewKeys(s.Lookup),
+		Queue:   queue.New(queue.Config{}),
+		Host:    "node1.example.org",
+	}
+	f := &contactFixture{T: t, stack: s, courier: courier}
 	testkit.NoError(t, s.Commit.SetPostmaster(t.Context(), s.AddAccount("anna@example.org", "secret")))
 	f.bo = s.Account("bo@example.org", "secret")
 	return f
@@ -44,7 +46,7 @@ func (f *contactFixture) setStep(step lookup.Step) {
 
 func TestContactIsFoundWithoutMajority(t *testing.T) {
 	f := newContactFixture(t)
-	if len(f.node.listContactNotes(t.Context(), "bo@example.org")) != 1 {
+	if len(f.courier.ListContactNotes(t.Context(), "bo@example.org")) != 1 {
 		t.Error("a contact without forwarding gets no note")
 	}
 	testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
@@ -58,11 +60,11 @@ func TestContactIsFoundWithoutMajority(t *testing.T) {
 		"postmaster@example.org": "anna@far.example",
 		"gone@example.org":       "anna@far.example",
 	} {
-		c, err := f.node.findContact(t.Context(), address)
+		c, err := f.courier.findContact(t.Context(), address)
 		if err != nil || !slices.Equal(c.outside, []string{want}) {
 			t.Errorf("%s: got %q, %v; want %s", address, c.outside, err, want)
 		}
-		notes := f.node.listContactNotes(t.Context(), address)
+		notes := f.courier.ListContactNotes(t.Context(), address)
 		if len(notes) > 0 {
 			t.Errorf("%s: %q", address, notes)
 		}
@@ -85,7 +87,7 @@ func TestRestrictedContactGetsAlerts(t *testing.T) {
 			f := newContactFixture(t)
 			testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
 			c.restrict(f)
-			testkit.NoError(t, f.node.queueAlert(t.Context(), "bo@example.org", &alert.Mail{}))
+			testkit.NoError(t, f.courier.QueueMail(t.Context(), "bo@example.org", &Mail{}))
 			var queued []string
 			testkit.NoError(t, f.stack.Lookup.Queue(t.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
 				queued = append(queued, e.To[0].Address)
@@ -109,7 +111,7 @@ func TestGroupAsContact(t *testing.T) {
 		g.Members = append(g.Members, f.bo.ID())
 		return nil
 	}))
-	c, err := f.node.findContact(t.Context(), address)
+	c, err := f.courier.findContact(t.Context(), address)
 	if err != nil || c.address != address || !slices.Equal(c.outside, []string{"bo@far.example"}) {
 		t.Errorf("got %+v, %v", c, err)
 	}
