@@ -61,64 +61,6 @@ var (
 		Meaning:  "A node has only a self-signed certificate, or one that nobody renews.",
 		Remedy:   "Set `tls.cert_file`, or run `altmail config set acme.directory URL`.",
 	})
-	filterFailing = condition.Define(condition.Kind{
-		Code:     "junk_filter_failing",
-		Severity: condition.Problem,
-		Subject:  "the filter",
-		Meaning:  "rspamd or a milter does not answer, so incoming mail is accepted without its verdict.",
-		Remedy:   "Start it, or change `junk.rspamd` or `junk.milters` with `altmail config set`.",
-	})
-	filterDeferring = condition.Define(condition.Kind{
-		Code:        "junk_filter_defers_mail",
-		Severity:    condition.Problem,
-		Subject:     "the filter",
-		Meaning:     "rspamd or a milter does not answer, and `junk.on_failure` defers incoming mail.",
-		Remedy:      filterFailing.Remedy,
-		Restriction: "incoming mail is deferred until a filter answers",
-	})
-	blocklistFailing = condition.Define(condition.Kind{
-		Code:     "junk_blocklist_failing",
-		Severity: condition.Problem,
-		Subject:  "the blocklist",
-		Meaning:  "A blocklist gives no usable answers.",
-		Remedy:   "Use a resolver of your own, or change `junk.blocklists` with `altmail config set`.",
-	})
-	trainingFailing = condition.Define(condition.Kind{
-		Code:     "junk_training_failing",
-		Severity: condition.Problem,
-		Meaning:  "A node cannot train rspamd.",
-		Remedy:   "`journalctl -u altmail` gives the reason.",
-	})
-	filterMissing = condition.Define(condition.Kind{
-		Code:     "junk_filter_missing",
-		Severity: condition.Note,
-		Meaning:  "Neither rspamd nor a milter is set, so most spam reaches INBOX.",
-		Remedy:   "Run `altmail filter setup`.",
-	})
-	trainingOff = condition.Define(condition.Kind{
-		Code:     "junk_training_off",
-		Severity: condition.Note,
-		Meaning:  "rspamd judges mail, but does not learn from the users.",
-		Remedy:   "Set `junk.rspamd_controller` with `altmail config set`.",
-	})
-	filterCannotLearn = condition.Define(condition.Kind{
-		Code:     "junk_filter_cannot_learn",
-		Severity: condition.Warning,
-		Meaning:  "The classifier of a node's rspamd has nowhere to keep lessons.",
-		Remedy:   "Give it a Redis server, or use our configuration with `altmail filter setup`.",
-	})
-	lessonsNeeded = condition.Define(condition.Kind{
-		Code:     "junk_lessons_needed",
-		Severity: condition.Note,
-		Meaning:  "The classifier of a node's rspamd has too few lessons to judge, so only fixed rules find spam.",
-		Remedy:   "It ends when users have sorted enough mail, or after `altmail account import`.",
-	})
-	lessonsLost = condition.Define(condition.Kind{
-		Code:     "junk_lessons_lost",
-		Severity: condition.Warning,
-		Meaning:  "A classifier had to forget deleted mail, and the remaining mail has too few lessons. More spam reaches INBOX than before.",
-		Remedy:   "Keep junk for longer with `altmail plan set --expire-junk`. It ends when users have sorted enough mail.",
-	})
 	backupOverdue = condition.Define(condition.Kind{
 		Code:     "backup_overdue",
 		Severity: condition.Warning,

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/upkeep"
 )
@@ -26,7 +27,7 @@ const moreSpace = "use a larger disk or a bucket for old mail (altmail bucket at
 
 // localProblems returns this node's problems outside its groups.
 func (n *Node) localProblems() (out []condition.Condition) {
-	out = slices.Concat(n.intakeWarnings(), n.sender.runner.ListNodeWarnings(), n.sender.relays.ListWarnings(), n.junkWarnings(), n.audit.Floods())
+	out = slices.Concat(n.intakeWarnings(), n.sender.runner.ListNodeWarnings(), n.sender.relays.ListWarnings(), n.junk.ListWarnings(), n.audit.Floods())
 	hasSpace, reads := n.bodies.Disk()
 	if !reads {
 		out = append(out, diskFailing.New("",
@@ -70,7 +71,7 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.offload.ListNodeWarnings(),
 		boundary.ListWarnings(),
 		pace.ListNotes(),
-		n.listClassifierConditions(),
+		n.junk.ListClassifierConditions(),
 		n.jobs.ListConditions(),
 		n.imports.ListConditions(),
 		n.brake.ListNodeWarnings(),
@@ -110,7 +111,7 @@ func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice)
 		out.Backup, out.Conditions = n.describeBackups()
 		return out
 	})
-	contact := n.currentConfig().Provider.Contact
+	cfg := n.currentConfig()
 	conditions := slices.Concat(
 		queue.Conditions,
 		read("logins", n.listLoginConditions),
@@ -126,8 +127,8 @@ func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice)
 		read("names", func() []condition.Condition { return n.provision.Addresses.ListHolderWarnings(ctx) }),
 		read("group-addresses", n.provision.Addresses.ListGroupWarnings),
 		read("billing", func() []condition.Condition { return n.billing.SummarizeBilling(ctx) }),
-		listFilterNotes(n.currentConfig().Junk),
-		read("contact", func() []condition.Condition { return n.courier.ListContactNotes(ctx, contact) }),
+		junk.ListSetupNotes(cfg.Junk.Rspamd, cfg.Junk.RspamdController, cfg.Junk.Milters),
+		read("contact", func() []condition.Condition { return n.courier.ListContactNotes(ctx, cfg.Provider.Contact) }),
 	)
 	return admin.Overview{Queue: queue.Queue, Backup: backup.Backup, Conditions: conditions}
 }

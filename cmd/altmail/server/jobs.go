@@ -122,18 +122,18 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 	}, {
 		Name:    "junk-checks",
 		Purpose: "probes filters and blocklists",
-		Step:    job.NewStep(n.probeJunkChecks),
+		Step:    job.NewStep(n.junk.ProbeChecks),
 		Every:   10 * time.Second,
-		Wake:    n.junk.newJudge,
+		Wake:    n.junk.ProbeWakeups(),
 		Limit:   30 * time.Minute,
 	}, {
 		Name:    "junk-training",
 		Purpose: "trains rspamd, and renews its classifier",
-		Step:    n.trainJunk,
+		Step:    n.junk.TrainClassifier,
 		Every:   2 * time.Second,
 		Retry:   250 * time.Millisecond, // spam passes until an empty filter is noticed
-		Wake:    n.junk.newController,
-		When:    n.junk.hasTrainer,
+		Wake:    n.junk.TrainingWakeups(),
+		When:    n.junk.HasTrainer,
 	}, {
 		Name:    "root-keys",
 		Purpose: "fetches and rotates root keys",

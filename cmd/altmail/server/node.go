@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/backup/source"
@@ -66,7 +67,7 @@ type Node struct {
 	sender sender
 	spool  localSpool
 	policy authentication
-	junk   filtering
+	junk   *junk.Filtering
 	protocols
 	rules
 	maintenance

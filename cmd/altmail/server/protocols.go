@@ -323,7 +323,7 @@ func (n *Node) addSMTPSettings(c smtp.Config, cfg *config.Config) (smtp.Config, 
 	c.MaxConnsPerAccount = cfg.Limits.SessionsPerAccount
 	c.ServiceName = cfg.ServiceName()
 	checker := n.policy.checker.Load()
-	judge := n.junk.judge.Load()
+	judge := n.junk.Judge()
 	switch c.Role {
 	case smtp.MX:
 		in := cfg.Inbound
