@@ -18,7 +18,7 @@ func (s *Server) ListCertificates(
 		return nil, err
 	}
 	out := &adminpb.ListCertificatesResponse{}
-	if leaf := s.c.CertificateFile(); leaf != nil {
+	if leaf := s.c.Certificates.FindFileCertificate(); leaf != nil {
 		for _, name := range leaf.DNSNames {
 			out.Certificates = append(out.Certificates, describeCertificate(name, "file", leaf))
 		}

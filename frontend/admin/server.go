@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -71,10 +70,8 @@ type Config struct {
 	// KeySource changes where this node's unlock key comes from.
 	KeySource func(ctx context.Context, r *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
 	// Routes holds the routes of outgoing mail.
-	Routes *queue.RouteTable
-	// Certificates are the automatic ones. CertificateFile returns that of tls.cert_file, or nil.
-	Certificates    *acme.Manager
-	CertificateFile func() *x509.Certificate
+	Routes       *queue.RouteTable
+	Certificates *acme.Manager
 	// Sieve tries scripts.
 	Sieve *delivery.Runner
 	// Overview returns the parts of cluster status that are the same on every node. It must not wait

@@ -324,3 +324,20 @@ func (r *Store) PutCA(ctx context.Context, sealed []byte) error {
 	cmd := &pb.Command{Op: &pb.Command_PutClusterRecord{PutClusterRecord: &pb.PutClusterRecord{Name: RecordCA, Value: sealed}}}
 	return r.Propose(ctx, cmd)
 }
+
+// FindStolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
+func (s *Store) FindStolenEpoch() (epoch uint32, err error) {
+	err = s.Read(func(r *directory.Reader) error {
+		rows, err := r.Roots()
+		if err != nil {
+			return err
+		}
+		for _, row := range rows {
+			if row.Stolen {
+				epoch = max(epoch, row.Epoch)
+			}
+		}
+		return nil
+	})
+	return epoch, err
+}

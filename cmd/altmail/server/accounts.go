@@ -42,7 +42,7 @@ func (n *Node) createRules() error {
 		Log:          n.log,
 		Provider:     n.describeProvider,
 		Certificates: n.acme.DescribeForDNS,
-		StolenEpoch:  n.findStolenEpoch,
+		StolenEpoch:  n.newMemberStore().FindStolenEpoch,
 		Members:      n.listPublicMembers,
 		DNS:          n.readDNSSettings,
 	}

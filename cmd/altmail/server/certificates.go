@@ -19,7 +19,6 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/domain/acme"
 	"altmail.se/altmail/frontend/domain/zone"
-	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // certificates has the certificates that clients are shown.
@@ -40,7 +39,6 @@ func (n *Node) createCertificates() error {
 		return err
 	}
 	n.reloadCert = job.NewSignal()
-	n.cert.Choose = n.chooseCertificate
 	if n.cfg.TLS.CertFile != "" {
 		n.cert.Check = func(old, next *x509.Certificate) error {
 			return n.currentConfig().CheckReplacement(old, next, time.Now())
@@ -57,16 +55,23 @@ func (n *Node) createCertificates() error {
 		Log:           n.log,
 		Self:          n.port.Self().String(),
 		Groups:        n.node,
+		Own:           n.cert,
+		Host:          n.cfg.Host(),
+		HasFile:       n.cfg.TLS.CertFile != "",
 		Settings:      n.readACMESettings,
 		Describe:      func() acme.Node { return n.describeForACME(addresses) },
 		Members:       n.listAliveMembers,
-		StolenEpoch:   n.findStolenEpoch,
+		StolenEpoch:   n.newMemberStore().FindStolenEpoch,
 		DNS:           n.newZoneClient,
 		IsTLSAPending: n.isTLSAPending,
 		Dial:          n.dialAuthority,
 		Roots:         func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	n.cert.Choose = n.acme.ChooseCertificate
+	return nil
 }
 
 func (n *Node) readACMESettings() acme.Settings {
@@ -88,7 +93,7 @@ func (n *Node) describeForACME(addresses []netip.Addr) acme.Node {
 		HTTP:      len(n.cfg.Web.Plain) > 0,
 		ALPN:      len(n.cfg.Web.Listen) > 0,
 	}
-	if leaf := n.findCertificateFile(); leaf != nil {
+	if leaf := n.acme.FindFileCertificate(); leaf != nil {
 		digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
 		self.FileKey = digest[:]
 	}
@@ -161,77 +166,6 @@ func allowOnlyLoopback(_, address string, _ syscall.RawConn) error {
 	return nil
 }
 
-// chooseCertificate returns the certificate for a client that asks for a name. A client that asks
-// for none, as Postfix does by default, or for an unknown one, gets that of the mail host, which MX
-// and SRV records name. own is the node's file or its self-signed certificate.
-func (n *Node) chooseCertificate(name string, own *tls.Certificate) *tls.Certificate {
-	if !n.acme.HasKey() {
-		return own
-	}
-	if c := n.findCertificate(name, own); c != nil {
-		return c
-	}
-	var names []string
-	if mailHost := n.currentConfig().Provider.Host(); mailHost != "" {
-		if c := n.findCertificate(mailHost, own); c != nil {
-			return c
-		}
-		names = append(names, mailHost)
-	}
-	if n.cfg.TLS.CertFile != "" {
-		return own
-	}
-	if c := n.acme.FindCertificate(n.cfg.Host()); c != nil {
-		return c
-	}
-	return n.makeStandIn(append(names, n.cfg.Host()), own)
-}
-
-// findCertificate returns the node's file if that is valid for a name, or else the cluster's
-// certificate for the name, or nil.
-func (n *Node) findCertificate(name string, own *tls.Certificate) *tls.Certificate {
-	if name == "" {
-		return nil
-	}
-	if n.cfg.TLS.CertFile != "" && own.Leaf.VerifyHostname(name) == nil {
-		return own
-	}
-	return n.acme.FindCertificate(name)
-}
-
-// makeStandIn returns a self-signed certificate with the cluster's key, or else own.
-func (n *Node) makeStandIn(names []string, own *tls.Certificate) *tls.Certificate {
-	standIn, err := n.acme.MakeStandIn(names)
-	if err != nil {
-		n.log.Debug("could not make a certificate with the cluster's key", "err", err)
-	}
-	if standIn == nil {
-		return own
-	}
-	return standIn
-}
-
-// findCertificateFile returns the certificate that was loaded from tls.cert_file, or nil.
-func (n *Node) findCertificateFile() *x509.Certificate {
-	if n.cfg.TLS.CertFile == "" {
-		return nil
-	}
-	return n.cert.OwnLeaf()
-}
-
-// findEarliestExpiry returns when the first of the certificates for the provider's names expires.
-func (n *Node) findEarliestExpiry() time.Time {
-	earliest := n.cert.FindLeaf(n.cfg.Host()).NotAfter
-	if p := n.currentConfig().Provider; p.Domain != "" {
-		for _, name := range append([]string{p.Host(), "mta-sts." + p.Domain, "autoconfig." + p.Domain}, p.ExtraHosts...) {
-			if end := n.cert.FindLeaf(name).NotAfter; end.Before(earliest) {
-				earliest = end
-			}
-		}
-	}
-	return earliest
-}
-
 func (n *Node) listCertificateWarnings() (out []condition.Condition) {
 	c := n.currentConfig()
 	hasFile := n.cfg.TLS.CertFile != ""
@@ -241,10 +175,7 @@ func (n *Node) listCertificateWarnings() (out []condition.Condition) {
 			out = append(out, flaw)
 		}
 	}
-	if why := n.cert.Refusal(); why != "" {
-		out = append(out, certificateRefused.New("",
-			"it keeps its previous certificate until its next start, because %s; replace tls.cert_file and run altmail config check", why))
-	}
+	out = append(out, n.cert.ListWarnings()...)
 	// With an authority, the cluster's warnings name what is missing.
 	hasSource := hasFile || c.ACME.Directory != ""
 	isPublic := !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey())
@@ -253,21 +184,4 @@ func (n *Node) listCertificateWarnings() (out []condition.Condition) {
 			"it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt))
 	}
 	return out
-}
-
-// findStolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
-func (n *Node) findStolenEpoch() (epoch uint32, err error) {
-	err = n.newMemberStore().Read(func(r *directory.Reader) error {
-		rows, err := r.Roots()
-		if err != nil {
-			return err
-		}
-		for _, row := range rows {
-			if row.Stolen {
-				epoch = max(epoch, row.Epoch)
-			}
-		}
-		return nil
-	})
-	return epoch, err
 }

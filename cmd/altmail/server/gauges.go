@@ -37,13 +37,13 @@ func (g *nodeGauges) EstimateState(id cluster.GroupID) (uint64, error) {
 	return g.n.db.EstimateSize(id)
 }
 
-// findCertificateEnd caches findEarliestExpiry, which reads a record for each of up to 100 names.
+// findCertificateEnd caches acme.Manager.FindEarliestExpiry, which reads a record for each of up to 100 names.
 func (g *nodeGauges) findCertificateEnd() time.Time {
 	const keepFor = 10 * time.Second
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if time.Since(g.certificateRead) > keepFor {
-		g.certificateEnd = g.n.findEarliestExpiry()
+		g.certificateEnd = g.n.acme.FindEarliestExpiry()
 		g.certificateRead = time.Now()
 	}
 	return g.certificateEnd

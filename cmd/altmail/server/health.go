@@ -40,18 +40,7 @@ func (n *Node) localProblems() (out []condition.Condition) {
 		out = append(out, condition.DiskNearlyFull.New("",
 			"its disk is nearly full; it takes no new mail. Free some space (df %s), or "+moreSpace, n.cfg.DataDir))
 	}
-	if time.Now().After(n.cert.OwnLeaf().NotAfter) {
-		out = append(out, certificateExpired.New("",
-			"its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail"))
-	} else if time.Now().After(n.cert.FindLeaf("").NotAfter) {
-		out = append(out, automaticCertificateExpired.New("",
-			"its automatic certificate for mail clients has expired; altmail certificate list shows why"))
-	}
-	if why := n.cert.Failure(); why != "" {
-		out = append(out, certificateBroken.New("",
-			"it WILL NOT START AGAIN until its certificate is fixed: %s; repair the files until altmail config check passes", why))
-	}
-	return out
+	return append(out, n.cert.ListProblems()...)
 }
 
 // listNodeConditions returns this node's conditions outside its groups. It runs for every report of

@@ -215,7 +215,7 @@ func (n *Node) clientMetrics(gauge gaugeFunc, count countFunc) {
 	count("altmail_auth_throttle_delayed_total", "Attempts to log in that had to pause.", t.Delayed)
 	count("altmail_auth_throttle_refused_total", "Attempts to log in that were refused without checking the password.", t.Refused)
 	count("altmail_auth_repeated_passwords_total", "Failed logins that repeated a wrong password and were not counted as guesses.", t.Repeated)
-	gauge("altmail_tls_certificate_end_timestamp_seconds", "When the first of the certificates that this node needs expires.", float64(n.findEarliestExpiry().Unix()))
+	gauge("altmail_tls_certificate_end_timestamp_seconds", "When the first of the certificates that this node needs expires.", float64(n.acme.FindEarliestExpiry().Unix()))
 	for r, v := range n.loginCounts.Counts() {
 		count("altmail_auth_logins_total", "Logins by protocol and result: ok, or the reason in the mail log.", v, "protocol", r.Protocol, "result", r.Result)
 	}

@@ -57,6 +57,11 @@ type Config struct {
 	Ring   *keyring.Ring
 	Log    *slog.Logger
 
+	// Own is the node's own certificate, for the name Host. HasFile is set if it is from tls.cert_file.
+	Own     *MailCert
+	Host    string
+	HasFile bool
+
 	Settings func() Settings
 	// Self is this node's id, and Describe returns its description.
 	Self     string

@@ -36,4 +36,30 @@ var (
 		Meaning:  "Published names of customers' domains get no certificate.",
 		Remedy:   "`altmail certificate list` shows why.",
 	})
+	certificateExpired = condition.Define(condition.Kind{
+		Code:        "certificate_file_expired",
+		Severity:    condition.Problem,
+		Meaning:     "A node's certificate for mail clients has expired.",
+		Remedy:      "Renew `tls.cert_file`, then run `systemctl reload altmail`.",
+		Restriction: "the certificate has expired",
+	})
+	automaticCertificateExpired = condition.Define(condition.Kind{
+		Code:        "certificate_expired",
+		Severity:    condition.Problem,
+		Meaning:     "The automatic certificate that a node shows to mail clients has expired.",
+		Remedy:      "`altmail certificate list` shows why it was not renewed.",
+		Restriction: "the certificate has expired",
+	})
+	certificateBroken = condition.Define(condition.Kind{
+		Code:     "certificate_file_broken",
+		Severity: condition.Problem,
+		Meaning:  "A node cannot load its certificate files, so it will not start again.",
+		Remedy:   "Repair the files until `altmail config check` passes.",
+	})
+	certificateRefused = condition.Define(condition.Kind{
+		Code:     "certificate_file_refused",
+		Severity: condition.Warning,
+		Meaning:  "A node keeps its previous certificate, because the new one is worse.",
+		Remedy:   "Replace `tls.cert_file`, and run `altmail config check`.",
+	})
 )

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
@@ -205,4 +206,29 @@ func createSelfSigned(ring *keyring.Ring, hosts []string) (*tls.Certificate, err
 		return nil, err
 	}
 	return c, ring.Put(mailTLSFact, b)
+}
+
+// ListProblems returns the lines of cluster status about a certificate that has expired or cannot be loaded.
+func (c *MailCert) ListProblems() (out []condition.Condition) {
+	if time.Now().After(c.OwnLeaf().NotAfter) {
+		out = append(out, certificateExpired.New("",
+			"its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail"))
+	} else if time.Now().After(c.FindLeaf("").NotAfter) {
+		out = append(out, automaticCertificateExpired.New("",
+			"its automatic certificate for mail clients has expired; altmail certificate list shows why"))
+	}
+	if why := c.Failure(); why != "" {
+		out = append(out, certificateBroken.New("",
+			"it WILL NOT START AGAIN until its certificate is fixed: %s; repair the files until altmail config check passes", why))
+	}
+	return out
+}
+
+// ListWarnings returns the line of cluster status about a new certificate that Check has refused.
+func (c *MailCert) ListWarnings() (out []condition.Condition) {
+	if why := c.Refusal(); why != "" {
+		out = append(out, certificateRefused.New("",
+			"it keeps its previous certificate until its next start, because %s; replace tls.cert_file and run altmail config check", why))
+	}
+	return out
 }
