@@ -4,10 +4,14 @@ import (
 	"context"
 	"net"
 	"slices"
+	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/frontend/admin"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/backup/source"
 	"altmail.se/altmail/mailstore/backup/wire"
@@ -40,7 +44,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 		Directory: dir,
 		Log:       n.log,
 		Now:       n.clusterTime,
-		Finished:  n.notePull,
+		Pulls:     n.pulls,
 		Audit: func(ctx context.Context, name string, begins bool) error {
 			e := audit.Event{Who: audit.Who{Grant: name}, Verb: "backup pull"}
 			if begins {
@@ -71,4 +75,17 @@ func locateMembers(nodes []member.Node, mailHost string) (m wire.Members) {
 	slices.Sort(m.MailHost)
 	m.MailHost = slices.Compact(m.MailHost)
 	return m
+}
+
+// describeBackups returns the part of cluster status about the last backup.
+func (n *Node) describeBackups() admin.Overview {
+	age, isPulled, err := n.pulls.ReadAge()
+	if err != nil {
+		return admin.Overview{Conditions: []condition.Condition{condition.Unreadable.New("backup",
+			"the time of the last backup cannot be read; run: altmail check")}}
+	}
+	return admin.Overview{
+		Backup:     &adminpb.BackupSummary{Pulled: isPulled, AgeSeconds: uint32(age.Seconds())},
+		Conditions: source.ListAgeWarnings(age, time.Duration(n.currentConfig().Provider.BackupWithin)),
+	}
 }

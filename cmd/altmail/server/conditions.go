@@ -35,12 +35,6 @@ var (
 		Meaning:  "A node has only a self-signed certificate, or one that nobody renews.",
 		Remedy:   "Set `tls.cert_file`, or run `altmail config set acme.directory URL`.",
 	})
-	backupOverdue = condition.Define(condition.Kind{
-		Code:     "backup_overdue",
-		Severity: condition.Warning,
-		Meaning:  "No backup has been pulled within `provider.backup_within`.",
-		Remedy:   "Run `systemctl start altmail-backup` on the backup host.",
-	})
 	loginsClosed = condition.Define(condition.Kind{
 		Code:        "logins_closed",
 		Severity:    condition.Warning,

@@ -96,10 +96,7 @@ func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice)
 		return n.statusParts.readPart(part, func() admin.Overview { return admin.Overview{Conditions: list()} }).Conditions
 	}
 	queue := n.statusParts.readPart("queue", n.describeQueue)
-	backup := n.statusParts.readPart("backup", func() (out admin.Overview) {
-		out.Backup, out.Conditions = n.describeBackups()
-		return out
-	})
+	backup := n.statusParts.readPart("backup", n.describeBackups)
 	cfg := n.currentConfig()
 	conditions := slices.Concat(
 		queue.Conditions,

@@ -351,7 +351,7 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 	}, {
 		Name:    "backup-period",
 		Purpose: "begins to watch the age of backups",
-		Step:    n.beginBackupPeriod,
+		Step:    n.pulls.BeginPeriod,
 	}, {
 		Name:    alert.JobName,
 		Purpose: "mails the status to provider.contact",

@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -308,5 +309,16 @@ func sessionMetrics(protocol string, m *session.Counters) func(gaugeFunc, countF
 		count(prefix+"_failed_handshakes_total", protocol+" connections that ended in the TLS handshake.", m.FailedHandshakes.Load())
 		count(prefix+"_logins_total", "Successful "+protocol+" logins.", m.Logins.Load())
 		count(prefix+"_failed_logins_total", protocol+" logins with a wrong user name or password.", m.BadLogins.Load())
+	}
+}
+
+// operatorMetrics reports the numbers behind the warnings about backups and DNS.
+func (n *Node) operatorMetrics(gauge gaugeFunc) {
+	if age, _, err := n.pulls.ReadAge(); err == nil {
+		gauge("altmail_backup_age_seconds", "Time since the last complete backup from any node, or since the cluster began to record backups.", age.Seconds())
+	}
+	gauge("altmail_backup_within_seconds", "Limit for that age (provider.backup_within); 0 is none.", time.Duration(n.currentConfig().Provider.BackupWithin).Seconds())
+	if domains, err := n.domains.ListWrongDomains(); err == nil {
+		gauge("altmail_dns_wrong_domains", "Domains with missing or wrong DNS records.", float64(len(domains)))
 	}
 }

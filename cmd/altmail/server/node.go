@@ -103,6 +103,7 @@ type keyServices struct {
 	unlock *unlock.Manager
 	escrow *escrow.Server
 	backup *source.Server
+	pulls  *source.PullLog
 }
 
 // assemble opens the stores, and creates and connects all parts.
@@ -293,6 +294,7 @@ func (n *Node) createKeyServices() error {
 		Groups:  n.node,
 		Local:   n.unlock.Describe,
 	})
+	n.pulls = &source.PullLog{Lookup: n.lookup, Commit: n.commit, Groups: n.node, Log: n.log, Now: n.clusterTime}
 	n.backup = n.newBackup(id, n.states.Directory())
 	n.escrow = n.newEscrow()
 	return nil

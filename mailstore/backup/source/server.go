@@ -85,9 +85,9 @@ type Config struct {
 	// Audit, if set, records that the holder of a grant begins or continues a pull.
 	// Nothing is served if it fails.
 	Audit func(ctx context.Context, grant string, begins bool) error
-	// Finished, if set, is called when the holder of a grant has completed a snapshot.
-	Finished func(ctx context.Context, grant string)
-	Log      *slog.Logger
+	// Pulls, if set, records that the holder of a grant has completed a snapshot.
+	Pulls *PullLog
+	Log   *slog.Logger
 	// Now is the clock. Default: time.Now.
 	Now func() time.Time
 }

@@ -497,8 +497,8 @@ func (s *Server) confirmPull(w http.ResponseWriter, r *http.Request, g *grant.Ba
 		t.Finished++
 		t.Last = s.c.Now()
 	})
-	if s.c.Finished != nil {
-		s.c.Finished(r.Context(), g.Name)
+	if s.c.Pulls != nil {
+		s.c.Pulls.notePull(r.Context(), g.Name)
 	}
 	s.c.Log.Info("backup finished", "grant", g.Name)
 	return writeJSON(w, struct{}{})
