@@ -455,3 +455,8 @@ func (n *Node) Close() error {
 	}
 	return errors.Join(errs...)
 }
+
+// LogFile returns the path of a group's log.
+func LogFile(dataDir string, g cluster.GroupID) string {
+	return filepath.Join(GroupDir(dataDir, g), logstore.FileName)
+}

@@ -1,6 +1,6 @@
 // Package upkeep runs the background work on a node's disk. It erases deleted data
-// within the deadline (P6), verifies all data weekly, records damage and repairs, and
-// warns before the node reaches a limit of time or memory.
+// within the deadline (P6), verifies all data weekly, records damage and repairs, notices
+// deleted stores, and warns before the node reaches a limit of time or memory.
 //
 // Erasure rotates the log and file keys, renews the journal, and rewrites the state and
 // the search index. It then destroys unused keys, which makes freed disk blocks
@@ -18,6 +18,8 @@ import (
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -26,7 +28,7 @@ import (
 
 // Dirs are the paths of a node's data directory, and of some directories in it.
 type Dirs struct {
-	Data, State, Search string
+	Data, State, Bodies, Search string
 	// DamagedState is where a damaged state is moved to.
 	DamagedState string
 }
@@ -43,6 +45,8 @@ type Runner struct {
 	ClusterTime func() time.Time
 	TraceFor    func() time.Duration
 	Ring        *keyring.Ring
+	Lookup      *lookup.Reader
+	Commit      *commit.Writer
 	Node        *node.Node
 	States      *states.Set
 	DB          *machine.DB

@@ -23,12 +23,6 @@ var (
 		Meaning:  "A node defers some incoming messages for lack of memory.",
 		Remedy:   "Block the senders, or raise `limits.memory_in_flight` and run `systemctl restart altmail`.",
 	})
-	keyringMissing = condition.Define(condition.Kind{
-		Code:     "keyring_missing",
-		Severity: condition.Warning,
-		Meaning:  "A node's keyring file is gone, so it will not start again.",
-		Remedy:   "Put the file back, or pull a backup and replace the node with `altmail cluster leave`.",
-	})
 	certificateUnmanaged = condition.Define(condition.Kind{
 		Code:     "certificate_unmanaged",
 		Severity: condition.Warning,

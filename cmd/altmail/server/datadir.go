@@ -3,10 +3,8 @@ package server
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
@@ -16,6 +14,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/server/upgrade"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/escrow"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // Data is a node's data directory, locked and with its keyring open.
@@ -102,7 +101,7 @@ func (d *Data) mayServe() error {
 // holds a store. Call it when the directory has no keyring of a node.
 func CheckNoStores(cfg *config.Config, code int) error {
 	for _, dir := range []string{cfg.StateDir(), cfg.DamagedStateDir(), cfg.GroupsDir(), cfg.BodyDir(), cfg.SearchDir(), node.JournalDir(cfg.DataDir)} {
-		used, err := holdsData(dir)
+		used, err := upkeep.HoldsData(dir)
 		if err != nil {
 			return err
 		}
@@ -115,24 +114,6 @@ func CheckNoStores(cfg *config.Config, code int) error {
 			cfg.DataDir, filepath.Base(dir), cfg.KeyringPath())
 	}
 	return nil
-}
-
-// holdsData reports whether a directory exists and is not empty. An empty one may be a mount point
-// that the operator has prepared.
-func holdsData(dir string) (bool, error) {
-	f, err := os.Open(dir)
-	if errors.Is(err, os.ErrNotExist) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	defer f.Close()
-	names, err := f.Readdirnames(2)
-	if err != nil && err != io.EOF {
-		return false, err
-	}
-	return slices.ContainsFunc(names, func(name string) bool { return name != "lost+found" }), nil
 }
 
 // noNode returns the error for a data directory without the keyring of a node.

@@ -50,7 +50,7 @@ func (n *Node) listNodeConditions() []condition.Condition {
 		n.localProblems(),
 		n.settings.ListWarnings(),
 		n.listCertificateWarnings(),
-		n.listKeyringWarnings(),
+		n.unlock.ListKeyringWarnings(),
 		n.gate.ListWarnings(),
 		n.port.Gate().ListWarnings(),
 		n.locator.ListWarnings(),

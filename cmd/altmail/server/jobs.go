@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/frontend/domain/publish"
 	"altmail.se/altmail/frontend/provider/importjob"
 	"altmail.se/altmail/frontend/provider/owndomain"
+	"altmail.se/altmail/mailstore/upkeep"
 )
 
 // jobTable has all background jobs of a node. docs/design/jobs.md lists them too.
@@ -43,8 +44,8 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 	}, {
 		Name:    "data-check",
 		Purpose: "checks that the data directory still exists",
-		Step:    n.watchData(),
-		Every:   dataCheckInterval,
+		Step:    n.upkeep.WatchData(n.die),
+		Every:   upkeep.DataCheckInterval,
 	}, {
 		Name:    "node-addresses",
 		Purpose: "finds the other nodes when their addresses change",
@@ -116,7 +117,7 @@ func (n *Node) listJobs(api *admin.Server) jobTable {
 	}, {
 		Name:    "searched-accounts",
 		Purpose: "makes all nodes index the same accounts",
-		Step:    n.shareSearchedAccounts(),
+		Step:    n.upkeep.ShareSearchedAccounts(),
 		Every:   2 * time.Second,
 		Yields:  true,
 	}, {

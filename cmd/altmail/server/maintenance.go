@@ -7,7 +7,6 @@ import (
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/message/fulltext"
-	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/upkeep"
 )
@@ -32,6 +31,8 @@ func (n *Node) createMaintenance() error {
 		Dirs:        listDirs(n.cfg),
 		CacheBytes:  n.cfg.Store.ScaleCache(),
 		Ring:        n.ring,
+		Lookup:      n.lookup,
+		Commit:      n.commit,
 		Node:        n.node,
 		States:      n.states,
 		DB:          n.db,
@@ -59,24 +60,6 @@ func (n *Node) followMailChanges() {
 	changes := n.feed.Subscribe(0)
 	n.bg.Go(func() {
 		defer changes.Close()
-		n.notifyIndexer(changes)
+		n.upkeep.NotifyIndexer(n.ctx, changes)
 	})
-}
-
-// notifyIndexer passes the changed accounts to the indexer until the node ends.
-func (n *Node) notifyIndexer(changes *change.Subscription) {
-	for {
-		select {
-		case <-n.ctx.Done():
-			return
-		case <-changes.C():
-		}
-		for _, e := range changes.Take() {
-			if e.Reset && e.Account == 0 {
-				n.indexer.ChangedAll()
-			} else {
-				n.indexer.Changed(e.Account)
-			}
-		}
-	}
 }

@@ -138,5 +138,11 @@ func bodyDeadlines(cfg *config.Config) (erase, orphan time.Duration) {
 }
 
 func listDirs(cfg *config.Config) upkeep.Dirs {
-	return upkeep.Dirs{Data: cfg.DataDir, State: cfg.StateDir(), Search: cfg.SearchDir(), DamagedState: cfg.DamagedStateDir()}
+	return upkeep.Dirs{
+		Data:         cfg.DataDir,
+		State:        cfg.StateDir(),
+		Bodies:       cfg.BodyDir(),
+		Search:       cfg.SearchDir(),
+		DamagedState: cfg.DamagedStateDir(),
+	}
 }

@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
@@ -254,4 +256,26 @@ func (m *Manager) changeEscrow(ctx context.Context, change func([]escrow.Deposit
 		*list, err = change(escrow.Remove(*list, func(id cluster.NodeID) bool { return !here[id] }))
 		return err
 	})
+}
+
+var keyringMissing = condition.Define(condition.Kind{
+	Code:     "keyring_missing",
+	Severity: condition.Warning,
+	Meaning:  "A node's keyring file is gone, so it will not start again.",
+	Remedy:   "Put the file back, or pull a backup and replace the node with `altmail cluster leave`.",
+})
+
+// ListKeyringWarnings returns a line of cluster status if the keyring's file is gone. The node does
+// not stop, because it may have the last copy of the keys in its memory.
+func (m *Manager) ListKeyringWarnings() []condition.Condition {
+	_, err := os.Stat(m.Config.KeyringPath())
+	if err == nil {
+		return nil
+	}
+	if !errors.Is(err, os.ErrNotExist) {
+		return []condition.Condition{condition.Unreadable.New("keyring",
+			"it cannot check its keyring file (%v); run there: altmail config check", err)}
+	}
+	return []condition.Condition{keyringMissing.New("", "it WILL NOT START AGAIN, because %s is missing; "+
+		"put that file back, or pull a backup and replace the node (altmail cluster leave)", m.Config.KeyringPath())}
 }

@@ -1,29 +1,27 @@
-package server
+package upkeep
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/job"
-	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/node"
-	"altmail.se/altmail/cmd/altmail/config"
 )
 
-// dataCheckInterval is how long a node may go on after its data has been deleted.
-const dataCheckInterval = time.Second
+// DataCheckInterval is how long a node may go on after its data has been deleted.
+const DataCheckInterval = time.Second
 
 // dataWatch notices that the directory of a store was deleted, emptied or replaced. The store itself
 // does not, because writes to a deleted file succeed for as long as it is open.
 type dataWatch struct {
-	cfg  *config.Config
+	dirs Dirs
 	seen map[string]os.FileInfo // the directories that have existed, by path
 }
 
@@ -31,12 +29,12 @@ type dataWatch struct {
 // directory since an earlier call.
 func (w *dataWatch) checkStores(mailGroups []cluster.GroupID) error {
 	dirs := []string{
-		w.cfg.StateDir(),
-		node.JournalDir(w.cfg.DataDir),
-		node.GroupDir(w.cfg.DataDir, cluster.Directory),
+		w.dirs.State,
+		node.JournalDir(w.dirs.Data),
+		node.GroupDir(w.dirs.Data, cluster.Directory),
 	}
 	for _, g := range mailGroups {
-		dirs = append(dirs, node.GroupDir(w.cfg.DataDir, g), filepath.Join(w.cfg.BodyDir(), g.String()))
+		dirs = append(dirs, node.GroupDir(w.dirs.Data, g), filepath.Join(w.dirs.Bodies, g.String()))
 	}
 	for _, dir := range dirs {
 		if w.hasLostData(dir) {
@@ -58,10 +56,10 @@ func (w *dataWatch) hasLostData(dir string) bool {
 	if hasExisted && !os.SameFile(former, current) {
 		return true
 	}
-	if filepath.Dir(dir) == w.cfg.BodyDir() { // a group may have no bodies
+	if filepath.Dir(dir) == w.dirs.Bodies { // a group may have no bodies
 		return false
 	}
-	holds, err := holdsData(dir)
+	holds, err := HoldsData(dir)
 	return err == nil && !holds
 }
 
@@ -78,10 +76,10 @@ func checkActiveFiles(listFiles func() []string) error {
 }
 
 // listActiveFiles returns the paths of the files that make a change durable before it is confirmed.
-func (n *Node) listActiveFiles() []string {
-	paths := slices.Concat(n.journal.ListActiveFiles(), n.bodies.ListActiveFiles())
-	for _, r := range n.node.Replicas() {
-		paths = append(paths, filepath.Join(node.GroupDir(n.cfg.DataDir, r.ID()), logstore.FileName))
+func (r *Runner) listActiveFiles() []string {
+	paths := slices.Concat(r.Journal.ListActiveFiles(), r.Bodies.ListActiveFiles())
+	for _, replica := range r.Node.Replicas() {
+		paths = append(paths, node.LogFile(r.Dirs.Data, replica.ID()))
 	}
 	return paths
 }
@@ -91,36 +89,39 @@ func newLostDataError(path string) error {
 		"if the node does not start again, see \"A node is lost\" in docs/failures.md", path)
 }
 
-// watchData returns the step that ends the process when its data is gone. The node would otherwise
-// count towards the majority that has a change on disk.
-func (n *Node) watchData() job.Step {
-	watch := &dataWatch{cfg: n.cfg, seen: map[string]os.FileInfo{}}
+// WatchData returns the step that calls die, which ends the process, when its data is gone. The node
+// would otherwise count towards the majority that has a change on disk.
+func (r *Runner) WatchData(die func(error)) job.Step {
+	watch := &dataWatch{dirs: r.Dirs, seen: map[string]os.FileInfo{}}
 	checkData := func() error {
-		if err := watch.checkStores(n.node.Mail()); err != nil {
+		if err := watch.checkStores(r.Node.Mail()); err != nil {
 			return err
 		}
-		return checkActiveFiles(n.listActiveFiles)
+		return checkActiveFiles(r.listActiveFiles)
 	}
 	return job.NewStep(func(context.Context) error {
 		err := checkData()
 		if err != nil {
-			n.die(err)
+			die(err)
 		}
 		return err
 	})
 }
 
-// listKeyringWarnings returns a line of cluster status if the keyring's file is gone. The node does
-// not stop, because it may have the last copy of the keys in its memory.
-func (n *Node) listKeyringWarnings() []condition.Condition {
-	_, err := os.Stat(n.cfg.KeyringPath())
-	if err == nil {
-		return nil
+// HoldsData reports whether a directory exists and is not empty. An empty one may be a mount point
+// that the operator has prepared.
+func HoldsData(dir string) (bool, error) {
+	f, err := os.Open(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
 	}
-	if !errors.Is(err, os.ErrNotExist) {
-		return []condition.Condition{condition.Unreadable.New("keyring",
-			"it cannot check its keyring file (%v); run there: altmail config check", err)}
+	if err != nil {
+		return false, err
 	}
-	return []condition.Condition{keyringMissing.New("", "it WILL NOT START AGAIN, because %s is missing; "+
-		"put that file back, or pull a backup and replace the node (altmail cluster leave)", n.cfg.KeyringPath())}
+	defer f.Close()
+	names, err := f.Readdirnames(2)
+	if err != nil && err != io.EOF {
+		return false, err
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return name != "lost+found" }), nil
 }

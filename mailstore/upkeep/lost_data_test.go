@@ -1,4 +1,4 @@
-package server
+package upkeep
 
 import (
 	"errors"
@@ -9,7 +9,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/cmd/altmail/config"
 )
 
 func TestDataWatchNoticesEachLoss(t *testing.T) {
@@ -23,8 +22,10 @@ func TestDataWatchNoticesEachLoss(t *testing.T) {
 	for _, store := range []string{"state", "journal", "groups/0", "groups/1", "bodies/1"} {
 		for how, loseData := range losses {
 			t.Run(store+" "+how, func(t *testing.T) {
-				w := &dataWatch{cfg: &config.Config{DataDir: t.TempDir()}, seen: map[string]os.FileInfo{}}
-				dir := filepath.Join(w.cfg.DataDir, store)
+				data := t.TempDir()
+				dirs := Dirs{Data: data, State: filepath.Join(data, "state"), Bodies: filepath.Join(data, "bodies")}
+				w := &dataWatch{dirs: dirs, seen: map[string]os.FileInfo{}}
+				dir := filepath.Join(data, store)
 				testkit.NoError(t, os.CopyFS(dir, content))
 				// The other stores have never existed, so they have lost nothing.
 				for range 2 {
