@@ -3,12 +3,9 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/boundary"
@@ -192,9 +189,9 @@ func (n *Node) listLoginConditions() []condition.Condition {
 // readinessProbes are the lines of /readyz.
 func (n *Node) readinessProbes() []admin.Probe {
 	return []admin.Probe{
-		{Name: "leader", Ask: n.probeLeaders},
-		{Name: "commit", Ask: n.probeCommits},
-		{Name: "applied", Ask: n.probeApplied},
+		{Name: "leader", Ask: n.node.ProbeLeaders},
+		{Name: "commit", Ask: n.node.ProbeCommits},
+		{Name: "applied", Ask: n.node.ProbeApplied},
 		{Name: "disk", Ask: n.probeDisk},
 		{Name: "clients", Ask: n.probeClients},
 	}
@@ -204,44 +201,6 @@ func (n *Node) readinessProbes() []admin.Probe {
 func (n *Node) probeClients(context.Context) error {
 	if n.conns.IsClosed() {
 		return session.ErrShutdown
-	}
-	return nil
-}
-
-func (n *Node) probeLeaders(context.Context) error {
-	for _, r := range n.node.ReadyReplicas() {
-		if _, ok := r.Leader(); !ok {
-			return fmt.Errorf("group %s has none", r.ID())
-		}
-	}
-	return nil
-}
-
-func (n *Node) probeCommits(ctx context.Context) error {
-	var groups errgroup.Group
-	for _, r := range n.node.ReadyReplicas() {
-		groups.Go(func() error {
-			if err := r.CheckReady(ctx); err != nil {
-				return fmt.Errorf("group %s: %w", r.ID(), err)
-			}
-			return nil
-		})
-	}
-	return groups.Wait()
-}
-
-// maxUnapplied is how many committed entries of a group a ready node may still have to apply.
-const maxUnapplied = 10_000
-
-func (n *Node) probeApplied(context.Context) error {
-	for _, r := range n.node.ReadyReplicas() {
-		report := r.Report()
-		if report.Commit > report.Applied+maxUnapplied {
-			return fmt.Errorf("group %s is %d entries behind", r.ID(), report.Commit-report.Applied)
-		}
-		if report.Alarm != "" {
-			return errors.New(report.Alarm)
-		}
 	}
 	return nil
 }

@@ -377,7 +377,7 @@ func (n *Node) connectJobs() error {
 		if err := n.probeDisk(ctx); err != nil {
 			return err
 		}
-		return n.probeCommits(ctx)
+		return n.node.ProbeCommits(ctx)
 	}
 	return nil
 }

@@ -147,7 +147,7 @@ func (n *Node) awaitNewCluster(mailGroups int) {
 // isFounded reports whether the directory has its first rows, and all groups run and have a leader.
 func (n *Node) isFounded(ctx context.Context, mailGroups int) bool {
 	isSeeded := n.local.Identity().Seed == nil
-	return isSeeded && len(n.node.Mail()) >= mailGroups && n.probeLeaders(ctx) == nil
+	return isSeeded && len(n.node.Mail()) >= mailGroups && n.node.ProbeLeaders(ctx) == nil
 }
 
 // Stop ends everything in order: clients, leadership, membership, groups,
