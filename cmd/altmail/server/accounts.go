@@ -136,26 +136,3 @@ func (n *Node) readAccountClock() (time.Time, string) {
 func (n *Node) maySweepAccounts() bool {
 	return n.leadsDirectory() && !n.brake.HasNotes()
 }
-
-// billingMetrics reports the figures of billing status.
-func (n *Node) billingMetrics(gauge gaugeFunc) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	f, err := n.billing.ReadFigures(ctx)
-	if err != nil {
-		return // the samples are left out, and cluster status says why
-	}
-	const paying = "Accounts that are paid for today or await a renewal."
-	gauge("altmail_billing_paying_accounts", paying, float64(f.Paying[""]), "plan", provision.None)
-	for plan, accounts := range f.Paying {
-		if plan != "" {
-			gauge("altmail_billing_paying_accounts", paying, float64(accounts), "plan", plan)
-		}
-	}
-	gauge("altmail_billing_new_accounts", "Accounts whose first payment through Stripe was in the last 30 days.", float64(f.New))
-	gauge("altmail_billing_canceled_accounts", "Accounts whose last subscription was canceled or ended in the last 30 days.", float64(f.Canceled))
-	gauge("altmail_billing_late_accounts", "Accounts whose last paid day has passed, and that await no renewal.", float64(f.Late))
-	gauge("altmail_billing_overdue_accounts", "Accounts whose renewal Stripe has not reported for three days.", float64(f.Overdue))
-	gauge("altmail_billing_paying_twice_accounts", "Accounts with a subscription that should be canceled.", float64(f.PayingTwice))
-	gauge("altmail_billing_last_event_timestamp_seconds", "When the webhook last took an event from Stripe; 0 is never.", float64(max(f.LastEvent.Unix(), 0)))
-}

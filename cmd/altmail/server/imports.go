@@ -25,12 +25,3 @@ func (n *Node) newImportRunner() *importjob.Runner {
 		MessageSize: func() int64 { return int64(n.currentConfig().Limits.MessageSize) },
 	})
 }
-
-// importMetrics reports the customers' imports.
-func (n *Node) importMetrics(gauge gaugeFunc) {
-	const help = "Import jobs that have not ended. Only the directory's leader counts them."
-	s := n.imports.ReadStats()
-	gauge("altmail_imports", help, float64(s.Working), "state", "working")
-	gauge("altmail_imports", help, float64(s.Waiting), "state", "waiting")
-	gauge("altmail_imports", help, float64(s.Paused), "state", "paused")
-}

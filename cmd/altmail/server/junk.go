@@ -103,28 +103,3 @@ func readController(c config.Junk) (controller, error) {
 	}
 	return controller{c.RspamdController, password}, nil
 }
-
-func (n *Node) junkMetrics(gauge gaugeFunc, count countFunc) {
-	s := n.junk.Judge().Stats()
-	for o, v := range s.Outcomes {
-		count("altmail_junk_messages_total", "Messages judged as junk, deferred or refused.", v, "action", o.Action.String(), "reason", string(o.Reason))
-	}
-	for _, h := range slices.Concat(s.Filters, s.Blocklists) {
-		gauge("altmail_junk_check_up", "0 if the last use of a filter or blocklist failed.", boolToFloat(!h.Failing), "check", h.Name)
-		count("altmail_junk_check_failures_total", "Uses of a filter or blocklist that gave no verdict.", h.Failures, "check", h.Name)
-	}
-	trainer := n.junk.Trainer()
-	if trainer == nil {
-		return
-	}
-	t := trainer.Stats()
-	gauge("altmail_junk_training_up", "0 while this node cannot train rspamd.", boolToFloat(t.Err == nil && !t.LacksStorage))
-	gauge("altmail_junk_lessons_pending", "Lessons or changed accounts that wait for the training.", float64(t.Pending))
-	for kind, v := range map[string]int{"junk": t.KnownJunk, "wanted": t.KnownWanted} {
-		gauge("altmail_junk_learned", "Messages that the classifier of this node's rspamd holds.", float64(v), "kind", kind)
-	}
-	count("altmail_junk_renewals_total", "Replacements of the classifier by one that has learned a new sample.", t.Renewals)
-	for result, v := range map[string]uint64{"junk": t.Junk, "wanted": t.Wanted, "skipped": t.Skipped} {
-		count("altmail_junk_lessons_total", "Lessons that this node has offered to rspamd.", v, "result", result)
-	}
-}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"altmail.se/altmail/cmd/altmail/server/metrics"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,7 @@ type listener struct {
 	refusal func(why error) string
 	// Each is nil if another row does it for this one too.
 	shutdown func(context.Context) error
-	metrics  func(gaugeFunc, countFunc)
+	metrics  func(metrics.Sink)
 }
 
 // minStrangers is how many connections without a login a node with ample memory takes at least.

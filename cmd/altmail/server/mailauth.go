@@ -49,13 +49,3 @@ func (n *Node) createPolicy() error {
 	})
 	return nil
 }
-
-func (n *Node) policyMetrics(count countFunc) {
-	checker := n.policy.checker.Load()
-	if checker == nil {
-		return
-	}
-	for c, v := range checker.Counts() {
-		count("altmail_inbound_authentication_total", "Checked messages, by method and result.", v, "method", c.Method, "result", string(c.Status))
-	}
-}

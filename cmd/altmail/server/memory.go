@@ -21,13 +21,3 @@ func (n *Node) measureCaches() map[string]ram.Cache {
 		"uids":     n.lookup.MeasureUIDCache(),
 	}
 }
-
-func (n *Node) memoryMetrics(gauge gaugeFunc) {
-	if limit := ram.Limit(); limit > 0 {
-		gauge("altmail_memory_limit_bytes", "Memory of the machine or limit of the cgroup at the start, whichever is lower.", float64(limit))
-	}
-	for name, cache := range n.measureCaches() {
-		gauge("altmail_cache_bytes", "Memory that a cache uses.", float64(cache.Used), "cache", name)
-		gauge("altmail_cache_limit_bytes", "Memory that a cache may use.", float64(cache.Limit), "cache", name)
-	}
-}

@@ -17,7 +17,6 @@ import (
 	"altmail.se/altmail/frontend/queue/report/tlsrpt"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -200,18 +199,4 @@ func (n *Node) startSender() {
 func (s *sender) stop() {
 	s.cancel()
 	s.running.Wait()
-}
-
-func (n *Node) queueMetrics(gauge gaugeFunc, count countFunc) {
-	s := n.sender.runner.Stats()
-	gauge("altmail_queue_entries", "Unfinished entries of the cluster's outbound queue.", float64(s.Entries))
-	gauge("altmail_queue_held_entries", "Entries that wait for the operator.", float64(s.Entries-s.Held[mailstore.NotHeld]))
-	gauge("altmail_queue_oldest_seconds", "Age of the oldest entry that is not held.", s.Oldest.Seconds())
-	gauge("altmail_outbound_can_send", "0 while this node leaves outgoing mail to the others.", boolToFloat(s.Health.CanSend))
-	gauge("altmail_outbound_dead_destinations", "Destinations that this node has paused: unreachable, rate limited or blocklisting it.", float64(s.Down))
-	gauge("altmail_outbound_blocklisted", "Destinations that have refused this node's address in the last hour.", float64(len(n.sender.runner.Blocklistings())))
-	for status, result := range []string{"deferred", "delivered", "bounced"} {
-		count("altmail_outbound_attempts_total", "Recipients of this node's attempts, by result.", s.Results[status], "result", result)
-	}
-	count("altmail_outbound_delivery_seconds_total", "Time from submission to delivery, summed over delivered recipients.", uint64(s.DeliveryTime.Seconds()))
 }

@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster/host/admission"
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/server/metrics"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/managesieve"
 	"altmail.se/altmail/frontend/pop3"
@@ -197,7 +198,7 @@ func (n *Node) addSMTPListeners() error {
 			addrs:    service.addrs,
 			serve:    s.Serve,
 			shutdown: s.Shutdown,
-			metrics:  smtpMetrics(service.name, s),
+			metrics:  func(out metrics.Sink) { out.ReportSMTP(service.name, s) },
 		}
 		if !service.implicitTLS {
 			row.refusal = smtp.FormatRefusal
@@ -264,7 +265,7 @@ func (n *Node) addIMAPListeners() {
 		addrs:   n.cfg.IMAP.Listen,
 		serve:   func(l net.Listener) error { return n.imap.Serve(l, false) },
 		refusal: imap.FormatRefusal,
-		metrics: imapMetrics(n.imap),
+		metrics: func(out metrics.Sink) { out.ReportIMAP(n.imap) },
 	}, listener{
 		name:  "imaps",
 		addrs: n.cfg.IMAPS.Listen,
@@ -287,7 +288,7 @@ func (n *Node) addPOP3Listeners() {
 		addrs:   n.cfg.POP3.Listen,
 		serve:   func(l net.Listener) error { return n.pop3.Serve(l, false) },
 		refusal: n.pop3.FormatRefusal,
-		metrics: sessionMetrics("POP3", &n.pop3.Counters),
+		metrics: func(out metrics.Sink) { out.ReportSessions("POP3", &n.pop3.Counters) },
 	}, listener{
 		name:  "pop3s",
 		addrs: n.cfg.POP3S.Listen,
@@ -310,7 +311,7 @@ func (n *Node) addManageSieveListener() {
 		addrs:   n.cfg.ManageSieve.Listen,
 		serve:   s.Serve,
 		refusal: managesieve.FormatRefusal,
-		metrics: sessionMetrics("ManageSieve", &s.Counters),
+		metrics: func(out metrics.Sink) { out.ReportSessions("ManageSieve", &s.Counters) },
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/server/metrics"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/provider/billing"
 	"altmail.se/altmail/frontend/provider/token"
@@ -125,7 +126,7 @@ func (n *Node) newAdminAPI() *admin.Server {
 		Queue:        n.sender.runner,
 		Left:         func() { n.endRemoved(errLeft) },
 		MinNodes:     func() int { return n.currentConfig().Cluster.MinNodes },
-		Metrics:      n.metricsCollector(),
+		Metrics:      metrics.NewGatherer(n.reportMetrics),
 		Live:         []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready:        n.readinessProbes(),
 		Overview:     func(ctx context.Context) admin.Overview { return n.describeCluster(ctx, growth) },
