@@ -57,7 +57,7 @@ func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages .
 	testkit.NoError(t, err)
 	k.srv = New(Config{
 		Conns:  session.New(2, log),
-		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: checker, Confirm: checker.Confirm, Counts: new(auth.LoginCounts), Timeout: time.Minute},
+		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: checker, Confirmer: checker, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
 		TLS: testkit.NewTLSConfig(),
 	})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -48,14 +49,14 @@ type Server interface {
 	Kick(match func(Info) bool) int
 }
 
-// ClusterConfig holds the dependencies of Cluster. All fields but Kicked are required.
+// ClusterConfig holds the dependencies of Cluster. All fields but Auth are required.
 type ClusterConfig struct {
 	Self   cluster.NodeID
 	Server Server
 	Peers  cluster.Peers
 	Groups cluster.Groups
-	// Kicked is called on each node that is asked to end the connections of an account.
-	Kicked func(mailstore.AccountID)
+	// Auth forgets the password of an account on each node that is asked to end its connections.
+	Auth *auth.Authenticator
 }
 
 // Cluster knows the connections to all nodes. Its methods may be called at any
@@ -111,8 +112,8 @@ func (s *Cluster) serveCall(_ context.Context, _ cluster.NodeID, b []byte) ([]by
 			}
 		}
 	case opKick:
-		if s.c.Kicked != nil && r.Account != 0 {
-			s.c.Kicked(r.Account)
+		if s.c.Auth != nil && r.Account != 0 {
+			s.c.Auth.ForgetPassword(r.Account)
 		}
 		out.Count = s.c.Server.Kick(r.match)
 	default:

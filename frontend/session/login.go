@@ -28,12 +28,12 @@ type Logins struct {
 	Auth   sasl.Authenticator
 	// FakeSecret derives the SCRAM salts of unknown users (sasl.Options).
 	FakeSecret [32]byte
-	// Confirm, if set, rechecks a login once Kick can find its connection.
-	Confirm  func(ctx context.Context, id sasl.Identity, at lookup.Instant) error
-	Throttle Throttle             // nil for none
-	Servers  *auth.TrustedServers // nil for none
-	MailLog  *maillog.Log         // nil for none
-	Counts   *auth.LoginCounts    // nil for none
+	// Confirmer, if set, rechecks a login once Kick can find its connection.
+	Confirmer *auth.Authenticator
+	Throttle  Throttle             // nil for none
+	Servers   *auth.TrustedServers // nil for none
+	MailLog   *maillog.Log         // nil for none
+	Counts    *auth.LoginCounts    // nil for none
 	// Certificate, if set, returns the certificate served for a name, for channel binding
 	// before TLS 1.3.
 	Certificate func(serverName string) *x509.Certificate
@@ -198,13 +198,13 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 	if !c.countAgainstAccount(id.Account) {
 		return nil, mailstore.ErrLimit
 	}
-	if l.Confirm != nil {
+	if l.Confirmer != nil {
 		// The read index of the password check serves here too, unless a Kick has missed
 		// this connection since. The change that caused it may be newer.
 		if c.r.kicks.Load() != last.kicks {
 			last.at = l.Lookup.Now()
 		}
-		if err := l.Confirm(ctx, id, last.at); err != nil {
+		if err := l.Confirmer.Confirm(ctx, id, last.at); err != nil {
 			c.Part()
 			return nil, err
 		}

@@ -75,7 +75,7 @@ func (n *Node) createLogins(mailLog io.Writer) error {
 	fakeSecret := sha256.Sum256(append([]byte("altmail unknown logins"), n.indexKey...))
 	n.sasl = &sasl.Options{Auth: n.auth, FakeSecret: fakeSecret}
 	n.throttle = auth.NewSharedThrottle(n.indexKey, n.port, n.node)
-	n.throttle.LoginAddress = n.lookup.LoginAddress
+	n.throttle.Lookup = n.lookup
 	n.settings.Follow(func(cfg *config.Config) error {
 		networks, err := cfg.Login.TrustedPrefixes()
 		if err != nil {
@@ -116,7 +116,7 @@ func (n *Node) createSessions() error {
 		Lookup:      n.lookup,
 		Auth:        n.auth,
 		FakeSecret:  n.sasl.FakeSecret,
-		Confirm:     n.auth.Confirm,
+		Confirmer:   n.auth,
 		Throttle:    n.throttle,
 		Servers:     &n.trusted,
 		MailLog:     n.mailLog,
@@ -128,7 +128,7 @@ func (n *Node) createSessions() error {
 	n.clients = session.NewCluster(session.ClusterConfig{
 		Self:   n.port.Self(),
 		Server: n.conns,
-		Kicked: n.auth.ForgetPassword,
+		Auth:   n.auth,
 		Peers:  n.port,
 		Groups: n.node,
 	})

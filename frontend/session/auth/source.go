@@ -41,10 +41,10 @@ func (t *Throttle) findSource(remote net.Addr, user string) (netip.Addr, error) 
 
 // normalizeName returns one text for all spellings of a user name, and "" for an invalid name.
 func (t *Throttle) normalizeName(user string) (string, error) {
-	if t.LoginAddress == nil {
+	if t.Lookup == nil {
 		return strings.ToLower(user), nil
 	}
-	name, err := t.LoginAddress(user)
+	name, err := t.Lookup.LoginAddress(user)
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return "", nil
 	}

@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // Errors of Throttle.Try.
@@ -54,9 +55,9 @@ const (
 type Throttle struct {
 	// Crowd counts the attempts that the Throttle has admitted.
 	Crowd Crowd
-	// LoginAddress, if set, is lookup.Reader.LoginAddress. With it, other spellings of a name give no
-	// further guesses through a trusted server. Set it before the first login.
-	LoginAddress func(user string) (string, error)
+	// Lookup, if set, resolves user names. With it, other spellings of a name give no further guesses
+	// through a trusted server. Set it before the first login.
+	Lookup *lookup.Reader
 
 	key   [sha256.Size]byte
 	start time.Time

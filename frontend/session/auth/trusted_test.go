@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 const webmail = "203.0.113.80"
@@ -159,9 +160,9 @@ func TestSharedAddressIsReported(t *testing.T) {
 // All nodes must derive the same virtual source, from any spelling of the name.
 func TestVirtualSource(t *testing.T) {
 	th := NewThrottle(nil)
-	th.LoginAddress = func(user string) (string, error) {
-		return strings.TrimSuffix(user, "@example.org") + "@example.org", nil
-	}
+	s := storetest.New(t)
+	s.AddAccount("anna@example.org", "secret")
+	th.Lookup = s.Lookup
 	for _, user := range []string{"anna", "anna@example.org"} {
 		source, err := th.findSource(findVisit(webmail, ""), user)
 		if err != nil || source != netip.MustParseAddr("ffba:62d5:5f2f:140b::") {
