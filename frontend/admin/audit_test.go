@@ -108,7 +108,7 @@ func newServer(s *storetest.Stack, c *connected) *Server {
 	cfg := provisiontest.NewConfig(s)
 	cfg.Audit = log
 	cfg.Clients = clients
-	cfg.Policy = func() provision.Policy { return provision.Policy{Page: pageURL} }
+	cfg.Settings.Policy = func() provision.Policy { return provision.Policy{Page: pageURL} }
 	rules := provision.New(cfg)
 	logins := access.New(rules, nil, s.Now)
 	return New(Config{

@@ -58,21 +58,23 @@ func (n *Node) createRules() error {
 	}
 	n.settings.Courier = n.courier
 	n.provision = provision.New(provision.Config{
-		Lookup:     n.lookup,
-		Commit:     n.commit,
-		Clients:    n.clients,
-		Domains:    n.domains,
-		Log:        n.log,
-		Audit:      n.audit,
-		Trace:      n.trace,
-		Sieve:      n.sender.sieve,
-		Keys:       n.sender.keys,
-		Queue:      n.sender.runner,
-		Alert:      n.alertContact,
-		Policy:     n.readAccountPolicy,
-		SyncPolicy: n.settings.Sync,
-		Clock:      n.readAccountClock,
-		WallClock:  n.clock.now,
+		Lookup:  n.lookup,
+		Commit:  n.commit,
+		Clients: n.clients,
+		Domains: n.domains,
+		Log:     n.log,
+		Audit:   n.audit,
+		Trace:   n.trace,
+		Sieve:   n.sender.sieve,
+		Keys:    n.sender.keys,
+		Queue:   n.sender.runner,
+		Alert:   n.alertContact,
+		Settings: provision.Settings{
+			Policy:     n.readAccountPolicy,
+			SyncPolicy: n.settings.Sync,
+			Clock:      n.readAccountClock,
+			WallClock:  n.clock.now,
+		},
 	})
 	n.access = access.New(n.provision, n.auth, n.clusterTime)
 	n.billing = billing.New(n.provision, n.clock.now)

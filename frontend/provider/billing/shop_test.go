@@ -61,8 +61,8 @@ func newShop(t *testing.T) *shop {
 		Provider:    provision.Provider{PaymentURL: portal},
 	}}
 	cfg := provisiontest.NewConfig(store)
-	cfg.Policy = func() provision.Policy { return s.policy }
-	cfg.Clock = func() (time.Time, string) { return store.Now(), s.incarnation }
+	cfg.Settings.Policy = func() provision.Policy { return s.policy }
+	cfg.Settings.Clock = func() (time.Time, string) { return store.Now(), s.incarnation }
 	rules := provision.New(cfg)
 	s.Service = billing.New(rules, store.Now)
 	s.rules = rules

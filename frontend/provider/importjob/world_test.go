@@ -67,8 +67,8 @@ func newWorldWith(t *testing.T, options storetest.Options) *world {
 	})
 	c := provisiontest.NewConfig(w.store)
 	c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	c.Policy = func() provision.Policy { return provision.Policy{ImportsPerDay: startsInDay, UndoClose: day} }
-	c.Clock = func() (time.Time, string) { return w.store.Now(), fmt.Sprint(w.restores.Load()) }
+	c.Settings.Policy = func() provision.Policy { return provision.Policy{ImportsPerDay: startsInDay, UndoClose: day} }
+	c.Settings.Clock = func() (time.Time, string) { return w.store.Now(), fmt.Sprint(w.restores.Load()) }
 	roots := x509.NewCertPool()
 	roots.AddCert(oldCertificate.Leaf)
 	idle := fairshare.Machine{Cores: 64, CountRunnable: func() int { return 1 }}

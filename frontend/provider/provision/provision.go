@@ -41,15 +41,8 @@ type Config struct {
 	Audit   *audit.Log
 	Trace   *trace.Recorder
 	Log     *slog.Logger
-	// Policy returns the current settings for accounts. If it is nil, they are zero.
-	Policy func() Policy
-	// SyncPolicy, if set, returns when Policy reflects all acknowledged changes of settings.
-	SyncPolicy func(context.Context) error
-	// Clock returns the cluster's time, which ignores clock jumps (H21), and its incarnation, which a
-	// restore or recovery changes. If it is nil, the wall clock is used.
-	Clock func() (now time.Time, incarnation string)
-	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
-	WallClock func() time.Time
+	// Settings may be zero. New sets its Lookup.
+	Settings Settings
 	// Sieve finds the targets to which an account redirects a notice, Keys signs the notice for them,
 	// and Queue sends it.
 	Sieve *delivery.Runner
@@ -86,13 +79,8 @@ type Rules struct {
 // New returns the rules of a cluster.
 func New(c Config) *Rules {
 	r := &Rules{Lookup: c.Lookup, Commit: c.Commit, Domains: c.Domains, Log: c.Log}
-	r.Settings = &Settings{
-		Lookup:     c.Lookup,
-		Policy:     c.Policy,
-		SyncPolicy: c.SyncPolicy,
-		Clock:      c.Clock,
-		WallClock:  c.WallClock,
-	}
+	r.Settings = &c.Settings
+	r.Settings.Lookup = c.Lookup
 	r.Directory = &Directory{Lookup: c.Lookup, Commit: c.Commit, Clients: c.Clients, Audit: c.Audit, Log: c.Log}
 	r.Notifier = &Notifier{
 		Lookup:   c.Lookup,

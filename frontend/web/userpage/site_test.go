@@ -71,7 +71,7 @@ func newSite(t *testing.T) *site {
 	cfg.Clients = clients
 	cfg.Log = log
 	cfg.Audit = s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring})
-	cfg.Policy = func() provision.Policy {
+	cfg.Settings.Policy = func() provision.Policy {
 		return provision.Policy{Aliases: 5, ImportsPerDay: 2, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider, Page: "https://example.org" + Path}
 	}
 	s.rules = provision.New(cfg)

@@ -86,8 +86,8 @@ func NewShop(t *testing.T) *Shop {
 // NewRules returns the rules as a new process has them.
 func (s *Shop) NewRules() *provision.Rules {
 	c := NewConfig(s.Store)
-	c.Policy = func() provision.Policy { return s.Policy }
-	c.Clock = func() (time.Time, string) { return s.Store.Now(), s.Incarnation }
+	c.Settings.Policy = func() provision.Policy { return s.Policy }
+	c.Settings.Clock = func() (time.Time, string) { return s.Store.Now(), s.Incarnation }
 	return provision.New(c)
 }
 
