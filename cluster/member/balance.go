@@ -178,7 +178,7 @@ func (m *Manager) balanceLeaders(
 	var give Replica
 	var to cluster.NodeID
 	// Under overload, distances and problems come and go by chance.
-	isBusy := m.Verdict != nil && m.Verdict().IsBusy()
+	isBusy := m.Host.Verdict().IsBusy()
 	message := "handing over leadership to spread it"
 	for _, r := range led {
 		g := r.ID()

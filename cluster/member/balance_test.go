@@ -23,9 +23,7 @@ func (w *world) ail(nodes ...byte) {
 
 // doubt makes node 1 doubt that a node is fit to lead.
 func (w *world) doubt(node byte) {
-	w.on[nid(1)].m.Verdict = func() *fitness.Verdict {
-		return &fitness.Verdict{Doubtful: map[cluster.NodeID]bool{nid(node): true}}
-	}
+	w.on[nid(1)].verdict = fitness.Verdict{Doubtful: map[cluster.NodeID]bool{nid(node): true}}
 }
 
 func TestPreferred(t *testing.T) {
@@ -122,8 +120,8 @@ func TestSpread(t *testing.T) {
 			}, want: []string{"15: 1 transfer 3"}},
 		{name: "not under overload", groups: 1, secs: 60,
 			at: func(w *world) map[int]func() {
-				verdict := fitness.Verdict{Patience: time.Second}
-				w.on[nid(1)].m.Verdict = func() *fitness.Verdict { return &verdict }
+				verdict := &w.on[nid(1)].verdict
+				verdict.Patience = time.Second
 				return map[int]func(){30: func() { verdict.Patience = 0 }}
 			}, want: []string{"40: 1 transfer 2"}},
 		{name: "a new term begins the wait anew", groups: 1, secs: 60,

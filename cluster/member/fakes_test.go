@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/fitness"
 	"altmail.se/altmail/cluster/testkit"
 )
 
@@ -51,6 +52,8 @@ type conf struct {
 
 // fakeNode is one node: Peers, Host and what its replicas say.
 type fakeNode struct {
+	verdict fitness.Verdict
+
 	w       *world
 	id      cluster.NodeID
 	m       *Manager
@@ -221,7 +224,9 @@ func (f *fakeNode) EnsureGroup(g cluster.GroupID, _ ...cluster.NodeID) error {
 	return nil
 }
 
-func (f *fakeNode) Drain(context.Context) error  { f.drained++; return nil }
+func (f *fakeNode) Drain(context.Context) error { f.drained++; return nil }
+func (f *fakeNode) Verdict() *fitness.Verdict   { return &f.verdict }
+
 func (f *fakeNode) Disconnect(id cluster.NodeID) { f.cut = append(f.cut, id) }
 
 // fakeReplica is a node's view of a group.

@@ -157,6 +157,8 @@ type Host interface {
 	Drain(ctx context.Context) error
 	// Disconnect cuts the connections to a node that is no member any more.
 	Disconnect(id cluster.NodeID)
+	// Verdict returns which nodes are too slow to lead.
+	Verdict() *fitness.Verdict
 }
 
 // Config configures a Manager. All fields but Address, Now and Trust are required.
@@ -183,8 +185,6 @@ type Config struct {
 	// Conditions, if set, returns this node's conditions outside its groups. While one of them is a
 	// problem, other nodes are preferred as leaders.
 	Conditions func() []condition.Condition
-	// Verdict, if set, returns which nodes are too slow to lead.
-	Verdict func() *fitness.Verdict
 	// Gauges, if set, measures this node for cluster status.
 	Gauges Gauges
 	// Settings, if set, is included in this node's report.

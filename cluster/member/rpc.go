@@ -109,11 +109,9 @@ func (m *Manager) Report() NodeReport {
 	if own := m.ownRoundTrips.Load(); own != nil {
 		r.RoundTrips = *own
 	}
-	if m.Verdict != nil {
-		verdict := m.Verdict()
-		r.Sick = verdict.Sick
-		r.Doubtful = verdict.Doubtful
-	}
+	verdict := m.Host.Verdict()
+	r.Sick = verdict.Sick
+	r.Doubtful = verdict.Doubtful
 	if m.Gauges != nil {
 		usage := m.Gauges.MeasureUsage()
 		r.Usage = &usage

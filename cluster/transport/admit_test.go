@@ -61,7 +61,7 @@ func TestOtherCluster(t *testing.T) {
 	oldCA := testkit.Must(pki.NewCA("test.0", time.Now()))
 	cert, _ := identity(t, oldCA, old.Self)
 	old.ClusterID = "test.0"
-	old.CAs = func() []*x509.Certificate { return []*x509.Certificate{oldCA.Cert()} }
+	old.CAs = []*x509.Certificate{oldCA.Cert()}
 	old.Certificate = func() (*tls.Certificate, error) { return cert, nil }
 	b := w.start(old)
 	if _, err := b.Call(t.Context(), a.id, cluster.MethodPing); !errors.Is(err, pki.ErrCluster) || !errors.Is(err, ErrNotSent) {
@@ -95,7 +95,7 @@ func TestSuperseded(t *testing.T) {
 	cert, _ := identity(t, oldCA, old.Self)
 	told := make(chan string, 16)
 	old.ClusterID = "ab.1"
-	old.CAs = func() []*x509.Certificate { return []*x509.Certificate{oldCA.Cert()} }
+	old.CAs = []*x509.Certificate{oldCA.Cert()}
 	old.Certificate = func() (*tls.Certificate, error) { return cert, nil }
 	old.Superseded = func(id string) { told <- id }
 	cfg.Join = func(context.Context, net.Conn, []byte) {}

@@ -144,7 +144,7 @@ func (t *Transport) newClientConn(ctx context.Context, p *peer, ln lane) (*clien
 		t.closeRegistered(sc)
 		return nil, fmt.Errorf("greeting of node %s: %w", p.id, classifyRefusal(err))
 	}
-	p.recordContact(t.cfg.Now())
+	p.recordContact(time.Now())
 	writeFrames := func() { c.failCalls(c.w.run()) }
 	for _, task := range []func(){writeFrames, c.readReplies, c.keepAlive} {
 		if !t.spawn(task) {
@@ -374,7 +374,7 @@ func (c *clientConn) readFrame() error {
 	if err != nil {
 		return err
 	}
-	c.p.recordContact(c.t.cfg.Now())
+	c.p.recordContact(time.Now())
 	switch h.kind {
 	case kindPong:
 		c.mu.Lock()

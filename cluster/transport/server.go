@@ -150,7 +150,7 @@ func (s *serverConn) readFrame() error {
 		}
 		return nil
 	case kindPing:
-		s.peer.recordContact(s.t.cfg.Now())
+		s.peer.recordContact(time.Now())
 		// The client pings regularly, so silence means that it is gone.
 		if err := s.extendDeadline(); err != nil {
 			return err

@@ -72,8 +72,8 @@ type Config struct {
 	// Certificate returns the node's certificate chain (node, CA, proofs of
 	// succession) and key; asked at each handshake, so that a renewed one is used at once.
 	Certificate func() (*tls.Certificate, error)
-	// CAs returns the CAs whose signature is accepted.
-	CAs      func() []*x509.Certificate
+	// CAs are those whose signature is accepted.
+	CAs      []*x509.Certificate
 	Resolver Resolver
 	// Contacts are the last good addresses, as Locator.Save got them before the restart.
 	Contacts []cluster.Contact
@@ -89,7 +89,6 @@ type Config struct {
 	// Guests are the protocols for clients that are not members.
 	Guests []*Guest
 	Log    *slog.Logger
-	Now    func() time.Time // nil for time.Now
 	// Dial opens a TCP connection; nil for the system's.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
@@ -133,9 +132,6 @@ func New(cfg Config) (*Transport, error) {
 	if !hasIdentity || cfg.Resolver == nil || cfg.Admit == nil || cfg.Log == nil {
 		return nil, errors.New("incomplete transport configuration")
 	}
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
 	if cfg.ping == 0 {
 		cfg.ping = pingInterval
 	}
@@ -147,7 +143,7 @@ func New(cfg Config) (*Transport, error) {
 	}
 	t := &Transport{
 		cfg:       cfg,
-		log:       newLimitedLog(cfg.Log, cfg.Now),
+		log:       newLimitedLog(cfg.Log, time.Now),
 		listeners: make(map[net.Listener]struct{}),
 		conns:     make(map[*secureConn]bool),
 		servers:   make(map[*serverConn]struct{}),
@@ -457,9 +453,9 @@ func (t *Transport) spawn(f func()) bool {
 
 func (t *Transport) verifyPeer(cs tls.ConnectionState) (*pki.Peer, error) {
 	shown := listShownCertificates(cs)
-	p, err := pki.VerifyPeer(shown, t.cfg.CAs(), t.cfg.ClusterID, t.cfg.Now())
+	p, err := pki.VerifyPeer(shown, t.cfg.CAs, t.cfg.ClusterID, time.Now())
 	if errors.Is(err, pki.ErrCluster) && t.cfg.Superseded != nil {
-		if id, ok := pki.Successor(shown, t.cfg.CAs()); ok {
+		if id, ok := pki.Successor(shown, t.cfg.CAs); ok {
 			t.cfg.Superseded(id)
 		}
 	}

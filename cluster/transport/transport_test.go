@@ -116,7 +116,7 @@ func (w *world) config(i int) Config {
 	return Config{
 		Self: id, ClusterID: "test.1",
 		Certificate: func() (*tls.Certificate, error) { return cert, nil },
-		CAs:         func() []*x509.Certificate { return []*x509.Certificate{w.ca.Cert()} },
+		CAs:         []*x509.Certificate{w.ca.Cert()},
 		Resolver:    w, Admit: w.admit,
 		Log: slog.New(slog.NewTextHandler(&w.log, nil)),
 	}

@@ -46,7 +46,7 @@ func (n *Node) createPort() error {
 		ClusterID:   id.Cluster,
 		Log:         n.log,
 		Certificate: func() (*tls.Certificate, error) { return n.loadNodeCertificate(id.CA) },
-		CAs:         func() []*x509.Certificate { return []*x509.Certificate{ca} },
+		CAs:         []*x509.Certificate{ca},
 		Resolver:    resolver{n},
 		Contacts:    id.Contacts,
 		Admit:       func(node cluster.NodeID, spki []byte) error { return n.members.Admit(node, spki) },

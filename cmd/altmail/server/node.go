@@ -239,7 +239,6 @@ func (n *Node) createMembership() error {
 		Now:        n.clock.now,
 		Levels:     members.Levels{Store: store, States: n.states},
 		Conditions: n.listNodeConditions,
-		Verdict:    n.node.Verdict,
 		Gauges:     &nodeGauges{n: n},
 		Settings:   n.settings.Report,
 		Public:     public,

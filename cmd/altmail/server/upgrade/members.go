@@ -38,7 +38,7 @@ func fetchLevels(ring *keyring.Ring, id member.Identity) ([]uint32, error) {
 		Self:        id.Node,
 		ClusterID:   id.Cluster,
 		Certificate: func() (*tls.Certificate, error) { return chain, nil },
-		CAs:         func() []*x509.Certificate { return []*x509.Certificate{ca} },
+		CAs:         []*x509.Certificate{ca},
 		Resolver:    members,
 		Contacts:    id.Contacts,
 		Admit:       members.admitNode,
