@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 func TestAuthentication(t *testing.T) {
@@ -31,6 +32,10 @@ func TestAuthentication(t *testing.T) {
 		return b.String()
 	}
 	const plain = "From: anna@here.example\r\n\r\nText.\r\n"
+	store := storetest.New(t)
+	for _, domain := range []string{"here.example", "also.example"} {
+		testkit.NoError(t, store.Commit.AddDomain(t.Context(), domain))
+	}
 	for name, x := range map[string]struct {
 		raw, reply, result string
 		marked             bool
@@ -66,7 +71,7 @@ func TestAuthentication(t *testing.T) {
 			_, addr := start(t, w, MX, func(c *Config) {
 				c.Policy, c.ServiceName = mailauth.New(checks), "cluster.example"
 				c.Observe = func(_ *mailauth.Result, a mailauth.Action) { observed <- a }
-				c.LocalDomain = func(d string) (bool, error) { return d == "here.example" || d == "also.example", nil }
+				c.Lookup = store.Lookup
 			})
 			c := dial(t, addr)
 			c.talk("S: 220\nC: EHLO x.example\nS: 250\nC: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 250")

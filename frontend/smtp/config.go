@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -24,6 +23,7 @@ import (
 	"altmail.se/altmail/frontend/trace/maillog"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // Role is the kind of service that a server provides.
@@ -84,8 +84,8 @@ type Throttle interface {
 
 // AuthorCheck applies the DMARC policy of an outside author. Both fields are required.
 type AuthorCheck struct {
-	Disowns     func(ctx context.Context, client netip.Addr, raw []byte) bool // mailauth.Checker.DisownsAuthor
-	JunkMailbox func(context.Context, mailstore.AccountID) (string, error)    // junk.Judge.Mailbox
+	Checker *mailauth.Checker
+	Judge   *junk.Judge // finds the Junk mailbox
 }
 
 // Config says what a Server does. Hostname, Directory and Deliverer are
@@ -154,9 +154,8 @@ type Config struct {
 	ServiceName string
 	// MemberHost reports whether a host name is that of another node. It may be nil.
 	MemberHost func(name string) bool
-	// LocalDomain reports whether a domain is served here, without asking another
-	// node (lookup.Reader.LocalDomain). If it is nil, none is.
-	LocalDomain func(domain string) (bool, error)
+	// Lookup knows which domains are served here. If it is nil, none is.
+	Lookup *lookup.Reader
 
 	// MaxConnsPerAccount bounds the connections after AUTH. Default: 256. Package admission
 	// bounds the others.

@@ -44,10 +44,10 @@ func (c *identity) spendCheck(n int) bool {
 func (c *identity) localDomain(name string) (string, *gosmtp.SMTPError) {
 	cfg := c.s.srv.config()
 	domain, err := address.CleanDomain(name)
-	if err != nil || cfg.LocalDomain == nil {
+	if err != nil || cfg.Lookup == nil {
 		return "", nil // a malformed domain is not local
 	}
-	isLocal, err := cfg.LocalDomain(domain)
+	isLocal, err := cfg.Lookup.LocalDomain(domain)
 	if err != nil {
 		return "", routeReply(cfg.Role, err)
 	}

@@ -388,7 +388,7 @@ func (s *session) judgeOutsideAuthor(tx *transaction, raw []byte, id string) *go
 	if !tx.outsideAuthor || cfg.Authors == nil || !local {
 		return nil
 	}
-	if !cfg.Authors.Disowns(s.srv.ctx, admission.FindIP(s.link.remote), raw) {
+	if !cfg.Authors.Checker.DisownsAuthor(s.srv.ctx, admission.FindIP(s.link.remote), raw) {
 		return nil
 	}
 	if tx.diverted { // the queue cannot deliver to Junk
@@ -402,7 +402,7 @@ func (s *session) judgeOutsideAuthor(tx *transaction, raw []byte, id string) *go
 			continue
 		}
 		var err error
-		r.Mailbox, err = cfg.Authors.JunkMailbox(ctx, r.Account)
+		r.Mailbox, err = cfg.Authors.Judge.Mailbox(ctx, r.Account)
 		if err != nil {
 			cfg.Log.Warn("smtp: could not find a Junk mailbox", "id", id, "err", err)
 			return errQuorum

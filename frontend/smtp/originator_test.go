@@ -1,30 +1,27 @@
 package smtp
 
 import (
-	"context"
 	"log/slog"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/cluster/testkit"
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/dns/dnstest"
+	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/mailauth/sign/signtest"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
-	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 func (*world) OffersScram() bool { return true }
-
-// everyDomain has the same DKIM keys for every domain, so a signature shows the domain chosen.
-type everyDomain []byte
-
-func (d everyDomain) DomainKeys(string) ([]byte, error) { return d, nil }
 
 // submitter is anna's submission client. The domain bank.example disowns every message.
 type submitter struct {
@@ -38,23 +35,19 @@ func newSubmitter(t *testing.T) *submitter {
 	s, log := p.s, slog.New(slog.DiscardHandler)
 	users, err := auth.New(s.Lookup, 1, nil, log)
 	testkit.NoError(t, err)
-	pair, err := sign.NewPair(testTime)
-	testkit.NoError(t, err)
-	keys, err := (&sign.KeySet{Active: pair}).Encode()
+	resolver, err := dns.New(dnstest.Start(t, `_dmarc.bank.example. TXT "v=DMARC1; p=reject"`).Addr)
 	testkit.NoError(t, err)
 	_, addr := start(p, nil, Submission, func(c *Config) {
 		c.Hostname = "mx.hoster.example"
 		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{}), s.Commit, &sasl.Options{Auth: users}
-		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
+		c.RouteTimeout, c.Lookup = time.Minute, s.Lookup
 		c.Outbound = &Outbound{
-			Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(everyDomain(keys)),
+			Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(&signtest.EveryDomain{}),
 			Runner: queue.New(queue.Config{Lookup: s.Lookup, Commit: s.Commit, Host: c.Hostname, Log: log}),
 		}
 		c.Authors = &AuthorCheck{
-			Disowns: func(_ context.Context, _ netip.Addr, raw []byte) bool {
-				return sign.Inspect(raw).Domain == "bank.example"
-			},
-			JunkMailbox: func(context.Context, mailstore.AccountID) (string, error) { return "Junk", nil },
+			Checker: mailauth.New(mailauth.Config{DNS: resolver, Timeout: time.Minute}),
+			Judge:   junk.New(junk.Config{Lookup: s.Lookup}),
 		}
 	})
 	c := dial(p, addr)

@@ -49,7 +49,7 @@ func (p *provider) connect(role Role) *client {
 	testkit.NoError(p, err)
 	_, addr := start(p, nil, role, func(c *Config) {
 		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, DirectoryHooks{}), s.Commit, &sasl.Options{Auth: users}
-		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
+		c.RouteTimeout, c.Lookup = time.Minute, s.Lookup
 		c.Sieve, c.Fair, c.Junk = p.sieve, p.fair, p.judge
 		if p.now != nil {
 			c.now = p.now

@@ -28,7 +28,7 @@ func TestForgedLocalOrigin(t *testing.T) {
 	for _, role := range []Role{MX, LMTP} {
 		w := &world{}
 		_, addr := start(t, w, role, func(c *Config) {
-			c.LocalDomain = store.Lookup.LocalDomain
+			c.Lookup = store.Lookup
 			c.MemberHost = func(name string) bool { return name == "mx2.here.example" }
 		})
 		c := greet(t, addr, role)

@@ -211,23 +211,23 @@ func (n *Node) addSMTPListeners() error {
 // newSMTPServer returns a server that follows the settings.
 func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outbound *smtp.Outbound) (*smtp.Server, error) {
 	fixed := smtp.Config{
-		Brand:       n.describeBrand,
-		Role:        service.role,
-		Implicit:    service.implicitTLS,
-		Hostname:    n.cfg.Host(),
-		Directory:   n.newSMTPDirectory(),
-		Deliverer:   n.commit,
-		Log:         n.log,
-		TLS:         n.mailTLS,
-		Memory:      memory,
-		Trace:       n.trace,
-		MailLog:     n.mailLog,
-		Outbound:    outbound,
-		Sieve:       n.sender.sieve,
-		Fair:        n.conns.Fair,
-		Reserve:     n.commit.CheckReserve,
-		LocalDomain: n.lookup.LocalDomain,
-		MemberHost:  n.isMemberHost,
+		Brand:      n.describeBrand,
+		Role:       service.role,
+		Implicit:   service.implicitTLS,
+		Hostname:   n.cfg.Host(),
+		Directory:  n.newSMTPDirectory(),
+		Deliverer:  n.commit,
+		Log:        n.log,
+		TLS:        n.mailTLS,
+		Memory:     memory,
+		Trace:      n.trace,
+		MailLog:    n.mailLog,
+		Outbound:   outbound,
+		Sieve:      n.sender.sieve,
+		Fair:       n.conns.Fair,
+		Reserve:    n.commit.CheckReserve,
+		Lookup:     n.lookup,
+		MemberHost: n.isMemberHost,
 	}
 	switch service.role {
 	case smtp.Submission:
@@ -349,7 +349,7 @@ func (n *Node) addSMTPSettings(c smtp.Config, cfg *config.Config) (smtp.Config, 
 			c.Junk = judge
 		}
 		if checker != nil && cfg.Junk.Builtin {
-			c.Authors = &smtp.AuthorCheck{Disowns: checker.DisownsAuthor, JunkMailbox: judge.Mailbox}
+			c.Authors = &smtp.AuthorCheck{Checker: checker, Judge: judge}
 		}
 	}
 	return c, nil
