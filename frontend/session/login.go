@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/frontend/message/brand"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -216,3 +217,25 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 
 // FormatHelp returns the end of the reply to a command that failed with err (brand.Provider.FormatHelp).
 func (l *Logins) FormatHelp(err error) string { return l.Brand.ReadProvider().FormatHelp(err) }
+
+var loginsClosed = condition.Define(condition.Kind{
+	Code:        "logins_closed",
+	Severity:    condition.Warning,
+	Meaning:     "Nobody can log in since a restore or a recovery.",
+	Remedy:      "Repeat the changes that it has undone, such as new passwords, then run `altmail cluster open`.",
+	Restriction: "logins are closed",
+})
+
+// ListWarnings returns a warning while logins are closed.
+func (l *Logins) ListWarnings() []condition.Condition {
+	err := l.Lookup.CheckLoginsOpen()
+	if errors.Is(err, mailstore.ErrLoginsClosed) {
+		return []condition.Condition{loginsClosed.New("", "logins are closed since a restore or recovery, so no user can read or send mail; "+
+			"repeat the changes that it has undone, then run: altmail cluster open")}
+	}
+	if err != nil {
+		return []condition.Condition{condition.Unreadable.New("logins",
+			"could not read whether logins are open: %v; run: altmail check", err)}
+	}
+	return nil
+}

@@ -29,11 +29,4 @@ var (
 		Meaning:  "A node has only a self-signed certificate, or one that nobody renews.",
 		Remedy:   "Set `tls.cert_file`, or run `altmail config set acme.directory URL`.",
 	})
-	loginsClosed = condition.Define(condition.Kind{
-		Code:        "logins_closed",
-		Severity:    condition.Warning,
-		Meaning:     "Nobody can log in since a restore or a recovery.",
-		Remedy:      "Repeat the changes that it has undone, such as new passwords, then run `altmail cluster open`.",
-		Restriction: "logins are closed",
-	})
 )

@@ -48,9 +48,9 @@ func (n *Node) hasOpenPorts() bool {
 // Port 25 is no choice, because many networks block connections to it.
 func (n *Node) newPortProbe() func(context.Context, netip.Addr) error {
 	port := cmp.Or(
-		n.choosePublicPort(n.cfg.IMAPS, 993),
-		n.choosePublicPort(n.cfg.IMAP, 143),
-		n.choosePublicPort(n.cfg.POP3S, 995),
+		n.cfg.ChoosePublicPort(n.cfg.IMAPS, 993),
+		n.cfg.ChoosePublicPort(n.cfg.IMAP, 143),
+		n.cfg.ChoosePublicPort(n.cfg.POP3S, 995),
 	)
 	if port == 0 {
 		return nil

@@ -2,20 +2,15 @@ package server
 
 import (
 	"context"
-	"errors"
 	"slices"
-	"sync"
-	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/boundary"
 	"altmail.se/altmail/cluster/host/condition"
 	"altmail.se/altmail/cluster/host/pace"
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/smtp/junk"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/upkeep"
 )
 
@@ -90,14 +85,16 @@ func (n *Node) intakeWarnings() (out []condition.Condition) {
 // this node's state.
 func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice) admin.Overview {
 	read := func(part string, list func() []condition.Condition) []condition.Condition {
-		return n.statusParts.readPart(part, func() admin.Overview { return admin.Overview{Conditions: list()} }).Conditions
+		return n.statusParts.ReadPart(part, func() admin.Overview { return admin.Overview{Conditions: list()} }).Conditions
 	}
-	queue := n.statusParts.readPart("queue", n.describeQueue)
-	backup := n.statusParts.readPart("backup", n.describeBackups)
 	cfg := n.currentConfig()
+	queue := n.statusParts.ReadPart("queue", func() admin.Overview {
+		return admin.DescribeQueue(n.sender.runner.Stats(), cfg.Outbound.Smarthost)
+	})
+	backup := n.statusParts.ReadPart("backup", n.describeBackups)
 	conditions := slices.Concat(
 		queue.Conditions,
-		read("logins", n.listLoginConditions),
+		read("logins", n.sessionLogins.ListWarnings),
 		read("certificates", n.acme.ListWarnings),
 		read("dns", n.domains.ListDNSWarnings),
 		read("domains", n.domains.ListLocationNotes),
@@ -114,76 +111,6 @@ func (n *Node) describeCluster(ctx context.Context, growth *upkeep.GrowthAdvice)
 		read("contact", func() []condition.Condition { return n.courier.ListContactNotes(ctx, cfg.Provider.Contact) }),
 	)
 	return admin.Overview{Queue: queue.Queue, Backup: backup.Backup, Conditions: conditions}
-}
-
-// describeQueue returns the part of cluster status about the outbound queue.
-func (n *Node) describeQueue() admin.Overview {
-	queued := n.sender.runner.Stats()
-	waiting := queued.Held[mailstore.NotHeld]
-	return admin.Overview{
-		Queue: &adminpb.QueueSummary{
-			Waiting:       uint32(waiting),
-			Held:          uint32(queued.Entries - waiting),
-			OldestSeconds: uint32(queued.Oldest.Seconds()),
-		},
-		Conditions: queued.ListProblems(n.currentConfig().Outbound.Smarthost),
-	}
-}
-
-// statusPartLimit is how long cluster status waits for one of its parts.
-const statusPartLimit = 20 * time.Second
-
-// statusParts keeps a panic or a hang in one part of the status from the others. All nodes have the same
-// data, so such a bug would otherwise stop the status and the alerts on all of them.
-type statusParts struct {
-	// overdue has, by part, a channel that is closed when its last overdue call has returned.
-	overdue sync.Map
-}
-
-// readPart returns the result of describe, or a warning if that panics or hangs. A part is not called
-// again while it hangs.
-func (p *statusParts) readPart(part string, describe func() admin.Overview) admin.Overview {
-	warn := func(format string) admin.Overview {
-		return admin.Overview{Conditions: []condition.Condition{condition.Unreadable.New(part, format, part)}}
-	}
-	const hangs = "a part of the status (%s) does not answer; if that lasts, check the disk with dmesg, and run systemctl restart altmail"
-	if last, ok := p.overdue.Load(part); ok {
-		select {
-		case <-last.(chan struct{}):
-		default:
-			return warn(hangs)
-		}
-	}
-
-	var out admin.Overview
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if boundary.Contain(boundary.Job, func() { out = describe() }) {
-			out = warn("a bug hides a part of the status (%s); report it with the output of journalctl -u altmail -g panic")
-		}
-	}()
-	select {
-	case <-done:
-		return out
-	case <-time.After(statusPartLimit):
-		p.overdue.Store(part, done)
-		return warn(hangs)
-	}
-}
-
-// listLoginConditions returns a warning while logins are closed.
-func (n *Node) listLoginConditions() []condition.Condition {
-	err := n.lookup.CheckLoginsOpen()
-	if errors.Is(err, mailstore.ErrLoginsClosed) {
-		return []condition.Condition{loginsClosed.New("", "logins are closed since a restore or recovery, so no user can read or send mail; "+
-			"repeat the changes that it has undone, then run: altmail cluster open")}
-	}
-	if err != nil {
-		return []condition.Condition{condition.Unreadable.New("logins",
-			"could not read whether logins are open: %v; run: altmail check", err)}
-	}
-	return nil
 }
 
 // readinessProbes are the lines of /readyz.

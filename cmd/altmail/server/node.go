@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/audit"
@@ -46,7 +47,7 @@ type Node struct {
 	// isServing is set once the node has started.
 	isServing atomic.Bool
 	// statusParts reads the parts of cluster status.
-	statusParts statusParts
+	statusParts admin.StatusParts
 
 	// cfg is the file at the start. Use it only for the node's own settings; see currentConfig.
 	cfg      *config.Config
