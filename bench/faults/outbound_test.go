@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/lan"
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/cluster/testkit"
 )
 
@@ -97,11 +98,10 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 	for _, n := range c.Nodes {
 		s.nodes[n.Host.Addr.String()] = n.Name
 	}
-	server := smtp.NewServer(s)
-	server.ErrorLog = slog.NewLogLogger(slog.NewTextHandler(log, nil), slog.LevelInfo)
-	served := make(chan error, 1)
-	go func() { served <- server.Serve(listener) }()
-	defer func() { testkit.NoError(t, errors.Join(server.Close(), <-served)) }()
+	server := testkit.Must(receiver.Start(receiver.Config{
+		Listener: listener, Log: log, OnMail: delayMail, OnRcpt: s.checkRecipient, OnMessage: s.recordDot,
+	}))
+	defer func() { testkit.NoError(t, server.Close()) }()
 	f, err := newField(c, rec)
 	testkit.NoError(t, err)
 

@@ -7,7 +7,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net"
 	"regexp"
@@ -15,10 +14,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/emersion/go-smtp"
-
 	"altmail.se/altmail/bench/faults/check"
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/receiver"
 )
 
 // sink is the smarthost of TestOutbound. It records the final dots and its refusals.
@@ -31,21 +29,6 @@ type sink struct {
 	rejected map[string]bool
 }
 
-// sinkSession is one connection to the sink.
-type sinkSession struct {
-	*sink
-	dot check.Dot
-}
-
-func (s *sink) NewSession(c *smtp.Conn) (smtp.Session, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return &sinkSession{s, check.Dot{Node: s.nodes[c.Conn().RemoteAddr().(*net.TCPAddr).IP.String()]}}, nil
-}
-
-func (s *sinkSession) Reset()        { s.dot = check.Dot{Node: s.dot.Node} }
-func (s *sinkSession) Logout() error { return nil }
-
 // dawdle delays a third of the replies, so that faults hit every stage of a transaction.
 func dawdle() {
 	if rand.N(3) == 0 {
@@ -53,41 +36,43 @@ func dawdle() {
 	}
 }
 
-func (s *sinkSession) Mail(string, *smtp.MailOptions) error {
+func delayMail(string) error {
 	dawdle()
 	return nil
 }
 
-var errLater = &smtp.SMTPError{Code: 451, EnhancedCode: smtp.EnhancedCode{4, 3, 0}, Message: "try again later"}
+var errLater = receiver.Refuse(451, [3]int{4, 3, 0}, "try again later")
 
-func (s *sinkSession) Rcpt(to string, _ *smtp.RcptOptions) error {
+func (s *sink) checkRecipient(to string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case strings.HasPrefix(to, "closed."):
 		s.rejected[to] = true
-		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 2, 1}, Message: "mailbox closed"}
+		return receiver.Refuse(550, [3]int{5, 2, 1}, "mailbox closed")
 	case rand.N(10) == 0:
 		return errLater
 	}
-	s.dot.To, s.dot.Begin = append(s.dot.To, to), s.rec.now()
 	return nil
 }
 
 var receivedID = regexp.MustCompile(`\sid ([0-9a-fA-F]{12})\b`)
 
-func (s *sinkSession) Data(r io.Reader) error {
-	raw, err := io.ReadAll(r)
-	if err != nil {
-		return err // the connection ended before the dot
+func (s *sink) recordDot(m receiver.Message) error {
+	d := check.Dot{
+		To:       m.To,
+		Begin:    m.LastRcpt.Sub(s.rec.begin),
+		At:       s.rec.now(),
+		Msg:      client.Header(m.Raw, "Subject"),
+		Accepted: rand.N(20) != 0,
+		Sum:      fmt.Sprintf("%x", sha256.Sum256(m.Raw)),
 	}
-	d := s.dot
-	d.At, d.Msg, d.Accepted = s.rec.now(), client.Header(raw, "Subject"), rand.N(20) != 0
-	d.Sum, d.Intact = fmt.Sprintf("%x", sha256.Sum256(raw)), bytes.HasSuffix(raw, outboundBody(d.Msg))
-	if m := receivedID.FindSubmatch(raw); m != nil {
-		d.QueueID = string(m[1])
+	d.Intact = bytes.HasSuffix(m.Raw, outboundBody(d.Msg))
+	if id := receivedID.FindSubmatch(m.Raw); id != nil {
+		d.QueueID = string(id[1])
 	}
 	s.mu.Lock()
+	d.Node = s.nodes[m.Client.(*net.TCPAddr).IP.String()]
 	s.dots = append(s.dots, d)
 	s.mu.Unlock()
 	dawdle()

@@ -3,16 +3,13 @@
 package main
 
 import (
-	"io"
-	"net"
 	"os/exec"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/emersion/go-smtp"
-
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/cmd/altmail/config"
 )
@@ -27,31 +24,19 @@ func TestPromtool(t *testing.T) {
 	}
 }
 
-// collecting is a relay that passes on each message.
-type collecting struct {
-	deferring
-	messages chan<- string
-}
-
-func (c collecting) Data(r io.Reader) error {
-	b, err := io.ReadAll(r)
-	c.messages <- string(b)
-	return err
-}
-
 // An outside contact is told of a lost majority without the queue, and of its return through it.
 func TestAlertsOfLostMajority(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes; see .ci/long mail")
 	}
 	o, messages := newOutside(t), make(chan string, 100)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	testkit.NoError(t, err)
-	relay := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return collecting{messages: messages}, nil }))
-	go relay.Serve(l)
-	defer relay.Close()
+	relay := testkit.Must(receiver.Start(receiver.Config{OnMessage: func(m receiver.Message) error {
+		messages <- string(m.Raw)
+		return nil
+	}}))
+	defer func() { testkit.NoError(t, relay.Close()) }()
 	d := o.demo("a")
-	d.Smarthost = l.Addr().String()
+	d.Smarthost = relay.Addr
 	o.startEdited(d, func(c *config.Config) { c.Provider.Domain, c.Provider.Contact = "altmail.example", "op@example.org" }, "node1", "node2", "node3")
 	expect := func(texts ...string) {
 		t.Helper()

@@ -2,36 +2,22 @@ package main
 
 import (
 	"encoding/base64"
-	"io"
-	"net"
 	"regexp"
 	"strconv"
 	"strings"
 
-	"github.com/emersion/go-smtp"
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
-// deferring is a relay that defers the recipient "later" with a reply that would clear a
-// terminal, and accepts all others.
-type deferring struct{}
-
-func (deferring) Reset()                               {}
-func (deferring) Logout() error                        { return nil }
-func (deferring) Mail(string, *smtp.MailOptions) error { return nil }
-
-func (deferring) Rcpt(to string, _ *smtp.RcptOptions) error {
+// deferLater defers the recipient "later" with a reply that would clear a terminal.
+func deferLater(to string) error {
 	if strings.HasPrefix(to, "later@") {
-		return &smtp.SMTPError{Code: 450, EnhancedCode: smtp.EnhancedCode{4, 2, 0}, Message: "Try later\x1b[2J"}
+		return receiver.Refuse(450, [3]int{4, 2, 0}, "Try later\x1b[2J")
 	}
 	return nil
-}
-
-func (deferring) Data(r io.Reader) error {
-	_, err := io.Copy(io.Discard, r)
-	return err
 }
 
 // cmdSmarthost starts a deferring relay at $RELAY, and may write it into a node's configuration.
@@ -39,15 +25,14 @@ func cmdSmarthost(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) > 1 {
 		ts.Fatalf("usage: smarthost [NAME]")
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	relay, err := receiver.Start(receiver.Config{OnRcpt: deferLater})
 	ts.Check(err)
-	s := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return deferring{}, nil }))
-	go s.Serve(l)
-	ts.Defer(func() { s.Close() })
-	if ts.Setenv("RELAY", l.Addr().String()); len(args) == 0 {
+	ts.Defer(func() { ts.Check(relay.Close()) })
+	ts.Setenv("RELAY", relay.Addr)
+	if len(args) == 0 {
 		return
 	}
-	cmdConfigure(ts, false, []string{args[0], "smarthost", strconv.Quote(l.Addr().String())})
+	cmdConfigure(ts, false, []string{args[0], "smarthost", strconv.Quote(relay.Addr)})
 	cmdConfigure(ts, false, []string{args[0], "smarthost_tls", `"none"`})
 }
 

@@ -4,15 +4,14 @@ package clients
 
 import (
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-smtp"
 
 	labclient "altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/cluster/testkit"
 )
 
@@ -106,36 +105,20 @@ func (j *journey) expectSubject(folder, subject string) {
 	}
 }
 
-// mailSink is an SMTP session that passes on each message.
-type mailSink chan string
-
-func (mailSink) Reset()                               {}
-func (mailSink) Logout() error                        { return nil }
-func (mailSink) Mail(string, *smtp.MailOptions) error { return nil }
-func (mailSink) Rcpt(string, *smtp.RcptOptions) error { return nil }
-
-func (s mailSink) Data(r io.Reader) error {
-	raw, err := io.ReadAll(r)
-	s <- string(raw)
-	return err
-}
-
 // receiveAtOldProvider accepts all mail on port 25 of the old provider's host.
-func (j *journey) receiveAtOldProvider() mailSink {
-	sink := make(mailSink, 16)
+func (j *journey) receiveAtOldProvider() <-chan string {
+	sink := make(chan string, 16)
 	listener, err := j.dovecot.Listen(j.dovecot.Addr.String() + ":25")
 	testkit.NoError(j, err)
-	server := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return sink, nil }))
-	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(listener) }()
-	j.Cleanup(func() {
-		testkit.NoError(j, server.Close())
-		testkit.NoError(j, <-ended)
-	})
+	server := testkit.Must(receiver.Start(receiver.Config{Listener: listener, OnMessage: func(m receiver.Message) error {
+		sink <- string(m.Raw)
+		return nil
+	}}))
+	j.Cleanup(func() { testkit.NoError(j, server.Close()) })
 	return sink
 }
 
-func (j *journey) awaitMessage(sink mailSink, subject string) (raw string) {
+func (j *journey) awaitMessage(sink <-chan string, subject string) (raw string) {
 	select {
 	case raw = <-sink:
 	case <-time.After(journeyWait):

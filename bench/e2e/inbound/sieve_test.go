@@ -23,6 +23,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/cluster/testkit"
 )
 
@@ -38,44 +39,28 @@ type sieveWorld struct {
 	sent map[string][]string // by recipient: the envelope sender in brackets, then the text
 }
 
-// sieveSink is one session of the smarthost.
-type sieveSink struct {
-	w        *sieveWorld
-	from, to string
-}
-
-func (*sieveSink) Reset()        {}
-func (*sieveSink) Logout() error { return nil }
-
-func (s *sieveSink) Mail(from string, _ *smtp.MailOptions) error { s.from = from; return nil }
-
-func (s *sieveSink) Rcpt(to string, _ *smtp.RcptOptions) error {
-	if s.to = to; strings.HasPrefix(to, "gone@") {
-		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 1, 1}, Message: "no such user"}
+func refuseGone(to string) error {
+	if strings.HasPrefix(to, "gone@") {
+		return receiver.Refuse(550, [3]int{5, 1, 1}, "no such user")
 	}
 	return nil
 }
 
-func (s *sieveSink) Data(r io.Reader) error {
-	text, err := io.ReadAll(r)
-	if err == nil {
-		s.w.mu.Lock()
-		defer s.w.mu.Unlock()
-		s.w.sent[s.to] = append(s.w.sent[s.to], "<"+s.from+">"+string(text))
+func (w *sieveWorld) recordSent(m receiver.Message) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, to := range m.To {
+		w.sent[to] = append(w.sent[to], "<"+m.From+">"+string(m.Raw))
 	}
-	return err
+	return nil
 }
 
 func newSieveWorld(t *testing.T) *sieveWorld {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(5+*sieveRounds)*time.Minute)
 	t.Cleanup(cancel)
 	w := &sieveWorld{T: t, ctx: ctx, sent: map[string][]string{}}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	testkit.NoError(t, err)
-	sink := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return &sieveSink{w: w}, nil }))
-	served := make(chan error, 1)
-	go func() { served <- sink.Serve(l) }()
-	t.Cleanup(func() { testkit.NoError(t, errors.Join(sink.Close(), <-served)) })
+	sink := testkit.Must(receiver.Start(receiver.Config{OnRcpt: refuseGone, OnMessage: w.recordSent}))
+	t.Cleanup(func() { testkit.NoError(t, sink.Close()) })
 
 	dir, err := os.MkdirTemp("", "sieve") // short enough for sockets
 	testkit.NoError(t, err)
@@ -83,7 +68,7 @@ func newSieveWorld(t *testing.T) *sieveWorld {
 	bin, err := lab.Build(ctx, dir)
 	testkit.NoError(t, err)
 	w.c, err = lab.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 3, Plain: true, Settings: func(string) string {
-		return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n", l.Addr())
+		return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n", sink.Addr)
 	}}.Start(ctx)
 	testkit.NoError(t, err)
 	t.Cleanup(func() { testkit.NoError(t, w.c.Stop()) })

@@ -3,7 +3,6 @@ package load
 import (
 	"bytes"
 	"crypto/tls"
-	"io"
 	"net"
 	"sync"
 	"testing"
@@ -12,8 +11,8 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapserver"
 	"github.com/emersion/go-imap/v2/imapserver/imapmemserver"
-	"github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/cluster/testkit"
 )
@@ -45,68 +44,44 @@ func newFakes(accounts ...Account) (*fakes, *imapmemserver.Server) {
 	return f, mem
 }
 
-func (f *fakes) NewSession(*smtp.Conn) (smtp.Session, error) {
+func (f *fakes) countHello() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.hellos++
-	return &fakeSession{f: f}, nil
 }
 
-type fakeSession struct {
-	f  *fakes
-	to []string
-}
-
-func (s *fakeSession) Mail(from string, _ *smtp.MailOptions) error {
-	s.f.mu.Lock()
-	defer s.f.mu.Unlock()
-	s.f.from = append(s.f.from, from)
+func (f *fakes) recordSender(from string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.from = append(f.from, from)
 	return nil
 }
 
-func (s *fakeSession) Rcpt(to string, _ *smtp.RcptOptions) error {
-	if s.f.refuse != nil {
-		if err := s.f.refuse(to); err != nil {
-			return err
-		}
+func (f *fakes) checkRecipient(to string) error {
+	if f.refuse == nil {
+		return nil
 	}
-	s.to = append(s.to, to)
-	return nil
+	return f.refuse(to)
 }
 
-func (s *fakeSession) Data(r io.Reader) error {
-	b, err := io.ReadAll(r)
-	if err != nil {
-		return err
-	}
-	if s.f.answer != nil {
-		if err := s.f.answer(); err != nil {
+func (f *fakes) storeMessage(m receiver.Message) error {
+	if f.answer != nil {
+		if err := f.answer(); err != nil {
 			return err
 		}
 	}
-	s.f.mu.Lock()
-	defer s.f.mu.Unlock()
-	for _, to := range s.to {
-		s.f.got[to] = append(s.f.got[to], b)
-		if u := s.f.users[to]; u != nil && s.f.delivers {
-			if _, err := u.Append("INBOX", literalOf{bytes.NewReader(b)}, &imap.AppendOptions{}); err != nil {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, to := range m.To {
+		f.got[to] = append(f.got[to], m.Raw)
+		if u := f.users[to]; u != nil && f.delivers {
+			if _, err := u.Append("INBOX", literalOf{bytes.NewReader(m.Raw)}, &imap.AppendOptions{}); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
 }
-
-func (s *fakeSession) LMTPData(r io.Reader, status smtp.StatusCollector) error {
-	err := s.Data(r)
-	for _, to := range s.to {
-		status.SetStatus(to, err)
-	}
-	return nil
-}
-
-func (s *fakeSession) Reset()        { s.to = nil }
-func (s *fakeSession) Logout() error { return nil }
 
 type literalOf struct{ *bytes.Reader }
 
@@ -125,16 +100,16 @@ func (f *fakes) count() int {
 // listen serves SMTP or LMTP on loopback until the test ends.
 func (f *fakes) listen(t *testing.T, lmtp bool, cfg *tls.Config, implicit bool) string {
 	t.Helper()
-	s := smtp.NewServer(f)
-	s.LMTP, s.Domain, s.TLSConfig = lmtp, "localhost", cfg
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	testkit.NoError(t, err)
-	addr := l.Addr().String()
+	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))
 	if implicit {
 		l = tls.NewListener(l, cfg)
 	}
-	serve(t, func() error { return s.Serve(l) }, s.Close)
-	return addr
+	s := testkit.Must(receiver.Start(receiver.Config{
+		Listener: l, LMTP: lmtp, StartTLS: cfg,
+		OnHello: f.countHello, OnMail: f.recordSender, OnRcpt: f.checkRecipient, OnMessage: f.storeMessage,
+	}))
+	t.Cleanup(func() { testkit.NoError(t, s.Close()) })
+	return s.Addr
 }
 
 func listenIMAP(t *testing.T, mem *imapmemserver.Server, cfg *tls.Config, implicit bool) string {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
+	"altmail.se/altmail/bench/lab/receiver"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/cluster/testkit"
 )
@@ -46,7 +47,7 @@ func TestSinkVerifiesSignatures(t *testing.T) {
 		var s Sink
 		s.expectKeys(map[string]string{"s._domainkey.example.org": "k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))})
 		for _, m := range messages {
-			s.recordMessage([]byte(m))
+			testkit.NoError(t, s.recordMessage(receiver.Message{Raw: []byte(m)}))
 		}
 		if fields, err := s.verifySignatures(); (err == nil) != (name == "valid") || err == nil && !slices.Equal(fields, []string{"from"}) {
 			t.Errorf("%s: %q, %v", name, fields, err)

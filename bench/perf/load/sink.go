@@ -4,15 +4,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/emersion/go-msgauth/dkim"
-	"github.com/emersion/go-smtp"
+
+	"altmail.se/altmail/bench/lab/receiver"
 )
 
 // The sink keeps every sampleEvery-th message for verification, up to maxSample.
@@ -23,11 +22,8 @@ const (
 
 // Sink is an SMTP server on loopback that counts messages and checks their signatures.
 type Sink struct {
-	Addr   string
-	server *smtp.Server
-	l      net.Listener
-	served chan error
-	count  atomic.Int64
+	*receiver.Server
+	count atomic.Int64
 
 	mu             sync.Mutex
 	keys           map[string]string // as in Target.DKIM
@@ -37,28 +33,13 @@ type Sink struct {
 
 // NewSink starts a Sink.
 func NewSink() (*Sink, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	s := &Sink{}
+	var err error
+	s.Server, err = receiver.Start(receiver.Config{OnMessage: s.recordMessage})
 	if err != nil {
 		return nil, err
 	}
-	s := &Sink{Addr: l.Addr().String(), l: l, served: make(chan error, 1)}
-	s.server = smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) {
-		return &sinkSession{Sink: s}, nil
-	}))
-	s.server.Domain = "sink.example"
-	s.server.EnableSMTPUTF8 = true
-	go func() { s.served <- s.server.Serve(l) }()
 	return s, nil
-}
-
-// Close stops the server.
-func (s *Sink) Close() error {
-	err := s.server.Close()
-	// The server closes the listener only if Serve has begun.
-	if cerr := s.l.Close(); !errors.Is(cerr, net.ErrClosed) {
-		err = errors.Join(err, cerr)
-	}
-	return errors.Join(err, <-s.served)
 }
 
 // expectKeys starts a run in which each key must sign every message.
@@ -72,8 +53,8 @@ func (s *Sink) expectKeys(keys map[string]string) {
 }
 
 // recordMessage only looks for the selectors, because the server's clock is running.
-func (s *Sink) recordMessage(raw []byte) {
-	header, _, _ := bytes.Cut(raw, []byte("\r\n\r\n"))
+func (s *Sink) recordMessage(m receiver.Message) error {
+	header, _, _ := bytes.Cut(m.Raw, []byte("\r\n\r\n"))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name := range s.keys {
@@ -83,10 +64,11 @@ func (s *Sink) recordMessage(raw []byte) {
 		}
 	}
 	if len(s.keys) > 0 && s.seen%sampleEvery == 0 && len(s.sample) < maxSample {
-		s.sample = append(s.sample, bytes.Clone(raw))
+		s.sample = append(s.sample, m.Raw)
 	}
 	s.seen++
 	s.count.Add(1)
+	return nil
 }
 
 // verifySignatures checks the run's messages. It returns the names of the fields that the
@@ -120,24 +102,4 @@ func (s *Sink) verifySignatures() (fields []string, err error) {
 	}
 	slices.Sort(fields)
 	return slices.Compact(fields), nil
-}
-
-type sinkSession struct {
-	*Sink
-	message bytes.Buffer
-}
-
-func (*sinkSession) Reset()                               {}
-func (*sinkSession) Logout() error                        { return nil }
-func (*sinkSession) Mail(string, *smtp.MailOptions) error { return nil }
-func (*sinkSession) Rcpt(string, *smtp.RcptOptions) error { return nil }
-
-func (s *sinkSession) Data(r io.Reader) error {
-	s.message.Reset()
-	_, err := io.Copy(&s.message, r)
-	if err != nil {
-		return err
-	}
-	s.recordMessage(s.message.Bytes())
-	return nil
 }

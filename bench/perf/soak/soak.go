@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/bench/lab/receiver"
 )
 
 const (
@@ -37,17 +38,17 @@ type Options struct {
 
 // Run runs a soak test. It returns what it has measured also if a rule was broken.
 func Run(ctx context.Context, o Options) (*Result, error) {
-	relay, err := startSmarthost()
-	if err != nil {
-		return nil, err
-	}
 	t := &test{
 		Options:   o,
 		ctx:       ctx,
-		relay:     relay,
 		stopped:   make(chan struct{}),
 		latencies: map[string][]float64{},
 		result:    &Result{Seed: o.Seed, Users: o.Users, Dormant: o.Dormant, RTT: o.RTT.String(), Done: map[string]int{}},
+	}
+	var err error
+	t.relay, err = receiver.Start(receiver.Config{OnMessage: t.recordRelayed})
+	if err != nil {
+		return nil, err
 	}
 	t.stopUsers = sync.OnceFunc(func() {
 		close(t.stopped)
@@ -55,14 +56,15 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	})
 	t.result.Actions, err = provider.Soak(ctx, o.Options, o.Duration, t)
 	t.stopUsers()
-	return t.result, errors.Join(err, relay.server.Close(), t.result.checkCaches(), t.result.checkGrowth())
+	return t.result, errors.Join(err, t.relay.Close(), t.result.checkCaches(), t.result.checkGrowth())
 }
 
 // test is a running soak test. It implements provider.Load.
 type test struct {
 	Options
-	ctx   context.Context
-	relay *smarthost
+	ctx     context.Context
+	relay   *receiver.Server // takes the cluster's mail for the outside
+	relayed sync.Map         // has the subject of each such message as a key
 
 	users, dormant []*user
 	// witness gets the mail that shows whether a node accepts any. Only the provider run uses it.
@@ -82,12 +84,22 @@ type test struct {
 	result    *Result
 }
 
+func (t *test) recordRelayed(m receiver.Message) error {
+	t.relayed.Store(client.Header(m.Raw, "Subject"), true)
+	return nil
+}
+
+func (t *test) wasRelayed(subject string) bool {
+	_, ok := t.relayed.Load(subject)
+	return ok
+}
+
 // Start implements provider.Load.
 func (t *test) Start(c *lab.Cluster) error {
 	t.nodes = slices.Clone(c.Nodes)
 	for _, setting := range [][2]string{
 		{"outbound.smarthost_tls", "none"},
-		{"outbound.smarthost", t.relay.addr},
+		{"outbound.smarthost", t.relay.Addr},
 		{"outbound.recipients_per_day", "0"},
 		{"outbound.retry", `["5s"]`},
 	} {

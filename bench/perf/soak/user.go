@@ -304,7 +304,7 @@ func (u *user) verifyAllMail() error {
 // verifySent checks that mail for the outside is delivered or returned (P10). A message can be
 // returned because the run moves the clocks beyond its lifetime.
 func (u *user) verifySent() error {
-	u.sent = slices.DeleteFunc(u.sent, u.test.relay.hasReceived)
+	u.sent = slices.DeleteFunc(u.sent, u.test.wasRelayed)
 	if len(u.sent) == 0 {
 		return nil
 	}
