@@ -59,6 +59,10 @@ type Launch struct {
 	Addresses func(*Node) []string
 	// Settings, if set, returns further tables for a node's configuration file.
 	Settings func(node string) string
+	// DemoFlags are passed to altmail demo by StartBenchmark.
+	DemoFlags []string
+	// Patience, unless zero, limits each call of Cluster.WaitFor.
+	Patience time.Duration
 	Log      *slog.Logger
 }
 
@@ -84,11 +88,10 @@ func (l Launch) Start(ctx context.Context) (*Cluster, error) {
 
 func (c *Cluster) begin(ctx context.Context, l Launch) error {
 	for i := range l.Nodes {
-		n, err := c.Make(ctx, nodeName(i), nil)
+		n, err := c.AddNode(ctx, nodeName(i))
 		if err != nil {
 			return err
 		}
-		c.Nodes = append(c.Nodes, n)
 		if i == 0 {
 			if out, _, err := c.CLI(ctx, n, "cluster", "init", "--mail-groups", fmt.Sprint(cmp.Or(l.MailGroups, 3))); err != nil {
 				return fmt.Errorf("%w\n%s", err, out)
@@ -120,8 +123,8 @@ func (c *Cluster) begin(ctx context.Context, l Launch) error {
 // StartBenchmark starts a cluster on loopback to be measured, or the one that an earlier
 // call left in Dir, and waits until it is healthy. The nodes have the default settings
 // but for limits, and the timer slack of the systemd unit. Of l it uses only Bin, Dir,
-// Nodes, RTT and Settings. flags are passed to altmail demo.
-func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster, err error) {
+// Nodes, RTT, Settings, Patience and DemoFlags.
+func (l Launch) StartBenchmark(ctx context.Context) (_ *Cluster, err error) {
 	if err := l.RTT.Check(l.Nodes); err != nil {
 		return nil, err
 	}
@@ -163,7 +166,7 @@ func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	return c, c.runDemo(ctx, l.Nodes, flags...)
+	return c, c.runDemo(ctx, l.Nodes, l.DemoFlags...)
 }
 
 // AddAccount makes a mail account, and its domain if that is not the first account's.

@@ -152,16 +152,8 @@ func (d *demoNodes) Leader(ctx context.Context, a load.Account) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	c := d.cluster
-	group, err := c.AccountGroup(ctx, c.Nodes[0], a.Address)
-	if err != nil {
-		return 0, err
-	}
-	var leader *lab.Node
-	timeout := c.Wait(ctx, func() (bool, error) {
-		leader, err = c.Leader(ctx, c.Nodes[0], group)
-		return err == nil, nil
-	})
-	return slices.Index(c.Nodes, leader), errors.Join(timeout, err)
+	leader, err := c.WaitAccountLeader(ctx, c.Nodes[0], a.Address)
+	return slices.Index(c.Nodes, leader), err
 }
 
 // Kill does not wait for the exit, which would delay the probes of a failover.

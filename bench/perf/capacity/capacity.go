@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -102,7 +100,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 func (r *Result) addPoints(ctx context.Context, o *Options) error {
 	for _, size := range o.Sizes {
 		p := &Point{Messages: size, Nodes: 1}
-		if err := r.addPoint(ctx, o, p, (*store).measureParts); err != nil {
+		if err := r.addPoint(ctx, o, p, lab.Launch.Start, (*store).measureParts); err != nil {
 			return err
 		}
 	}
@@ -110,44 +108,39 @@ func (r *Result) addPoints(ctx context.Context, o *Options) error {
 		return nil
 	}
 	p := &Point{Messages: max(minSize, o.Accounts), Nodes: 3, RTT: o.RTT.String()}
-	return r.addPoint(ctx, o, p, (*store).measureAtDistance)
+	return r.addPoint(ctx, o, p, lab.Launch.StartBenchmark, (*store).measureAtDistance)
 }
 
-// addPoint measures one store in a scratch directory, which it removes.
-func (r *Result) addPoint(ctx context.Context, o *Options, p *Point, measure func(*store, context.Context) error) error {
-	dir, err := os.MkdirTemp(o.Dir, "altmail-growth-")
-	if err != nil {
-		return err
+// addPoint measures one store in a scratch directory.
+func (r *Result) addPoint(ctx context.Context, o *Options, p *Point, start lab.Starter, measure func(*store, context.Context) error) error {
+	launch := lab.Launch{
+		Bin:          o.Altmail,
+		Dir:          o.Dir,
+		Nodes:        p.Nodes,
+		MailGroups:   1,
+		Plain:        true,
+		DefaultCache: true,
+		Patience:     stepTime,
+	}
+	if p.Nodes > 1 {
+		launch.RTT = o.RTT
 	}
 	p.Figures = Figures{}
-	s := &store{o: o, point: p, dir: dir, began: time.Now()}
-	if err = measure(s, ctx); err != nil {
-		err = fmt.Errorf("%d messages: %w", p.Messages, err)
-		if s.cluster != nil {
-			err = fmt.Errorf("%w\n%s", err, s.node().Log(10))
-		}
-	}
+	err := launch.RunInScratch(ctx, start, func(c *lab.Cluster) error {
+		s := &store{o: o, point: p, cluster: c, began: time.Now()}
+		return errors.Join(measure(s, ctx), s.stopGarage())
+	})
 	if len(p.Figures) > 0 {
 		r.Points = append(r.Points, p)
 	}
-	return errors.Join(err, s.stop(), os.RemoveAll(dir))
+	if err != nil {
+		return fmt.Errorf("%d messages: %w", p.Messages, err)
+	}
+	return nil
 }
 
 // measureParts fills one node, restarts it and measures the selected parts.
 func (s *store) measureParts(ctx context.Context) error {
-	launch := lab.Launch{
-		Bin:          s.o.Altmail,
-		Dir:          filepath.Join(s.dir, "altmail"),
-		Nodes:        1,
-		MailGroups:   1,
-		Plain:        true,
-		DefaultCache: true,
-	}
-	var err error
-	s.cluster, err = launch.Start(ctx)
-	if err != nil {
-		return err
-	}
 	if err := s.fillAccounts(ctx); err != nil {
 		return err
 	}
@@ -158,7 +151,7 @@ func (s *store) measureParts(ctx context.Context) error {
 	if err := s.cluster.Serve(ctx, s.node()); err != nil {
 		return err
 	}
-	if err := s.waitComplete(ctx, s.node()); err != nil {
+	if err := s.cluster.WaitComplete(ctx, s.node()); err != nil {
 		return err
 	}
 	measures := map[string]func(context.Context) error{
@@ -191,10 +184,7 @@ func (s *store) measureRestart(ctx context.Context) error {
 			return err
 		}
 		var refusal error
-		err := waitFor(ctx, "a SELECT", 10*time.Millisecond, func() (bool, error) {
-			if ended, err := s.node().Ended(); ended {
-				return false, errors.Join(errors.New("the node has ended"), err)
-			}
+		err := s.cluster.WaitFor(ctx, "a SELECT", 10*time.Millisecond, func() (bool, error) {
 			refusal = s.runCommands(0, "SELECT INBOX")
 			return refusal == nil, nil
 		})
@@ -204,21 +194,11 @@ func (s *store) measureRestart(ctx context.Context) error {
 		seconds = append(seconds, time.Since(began).Seconds())
 	}
 	s.point.Figures[restartTime] = median(seconds)
-	return s.waitComplete(ctx, s.node())
+	return s.cluster.WaitComplete(ctx, s.node())
 }
 
 // measureAtDistance measures an outage of the store with three nodes that are apart.
 func (s *store) measureAtDistance(ctx context.Context) error {
-	c, err := lab.Launch{
-		Bin:   s.o.Altmail,
-		Dir:   filepath.Join(s.dir, "altmail"),
-		Nodes: s.point.Nodes,
-		RTT:   s.o.RTT,
-	}.StartBenchmark(ctx)
-	if err != nil {
-		return err
-	}
-	s.cluster = c
 	if err := s.fillAccounts(ctx); err != nil {
 		return err
 	}

@@ -85,7 +85,7 @@ func (s *store) expungeScattered() error {
 // body files have not changed for quiet.
 func (s *store) waitErased(ctx context.Context, w *writeWatcher, quiet time.Duration, maxBodies float64) error {
 	busy := time.Now()
-	return waitFor(ctx, "erasure", 100*time.Millisecond, func() (bool, error) {
+	return s.cluster.WaitFor(ctx, "erasure", 100*time.Millisecond, func() (bool, error) {
 		changed, err := w.scanFiles()
 		if changed {
 			busy = time.Now()

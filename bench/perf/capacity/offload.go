@@ -48,16 +48,15 @@ func (s *store) measureDiskAndJoin(ctx context.Context, diskFigure, joinFigure s
 	f[diskFigure] = float64(allocated) / 1e6
 	s.logStep("adding a node to one of %.0f MB", f[diskFigure])
 	s.joins++
-	n, err := s.cluster.Make(ctx, fmt.Sprint("joined", s.joins), nil)
+	n, err := s.cluster.AddNode(ctx, fmt.Sprint("joined", s.joins))
 	if err != nil {
 		return err
 	}
-	s.cluster.Nodes = append(s.cluster.Nodes, n)
 	began := time.Now()
 	if err := s.cluster.Join(ctx, n, s.node()); err != nil {
 		return err
 	}
-	if err := s.waitComplete(ctx, n); err != nil {
+	if err := s.cluster.WaitComplete(ctx, n); err != nil {
 		return err
 	}
 	f[joinFigure] = time.Since(began).Seconds()
@@ -65,14 +64,14 @@ func (s *store) measureDiskAndJoin(ctx context.Context, diskFigure, joinFigure s
 		return err
 	}
 	s.cluster.Nodes = s.cluster.Nodes[:1]
-	return errors.Join(n.Terminate(), os.RemoveAll(n.DataDir), s.waitComplete(ctx, s.node()))
+	return errors.Join(n.Terminate(), os.RemoveAll(n.DataDir), s.cluster.WaitComplete(ctx, s.node()))
 }
 
 // attachBucket starts Garage and lets the cluster offload every body of 4 KiB or more.
 // Garage does not sync: filling it would take hours, and no target depends on its speed.
 func (s *store) attachBucket(ctx context.Context) (err error) {
 	s.garage, err = garage.Start(ctx, garage.Options{
-		Dir:    filepath.Join(s.dir, "garage"),
+		Dir:    filepath.Join(s.cluster.Dir, "garage"),
 		Nodes:  s.o.StoreNodes,
 		NoSync: true,
 	})
@@ -84,7 +83,7 @@ func (s *store) attachBucket(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.runCLI(ctx, "backup", "grant", "add", "bench", "--recipient", reader.Recipient().String(), "--out", filepath.Join(s.dir, "grant")); err != nil {
+	if err := s.runCLI(ctx, "backup", "grant", "add", "bench", "--recipient", reader.Recipient().String(), "--out", filepath.Join(s.cluster.Dir, "grant")); err != nil {
 		return err
 	}
 	return s.runCLI(ctx, "bucket", "attach", s.garage.Address("growth"), "--s3-keys", s.garage.KeyFile, "--after", "0s", "--min-size", "4KiB")
@@ -101,7 +100,7 @@ func (s *store) offloadBodies(ctx context.Context) (err error) {
 	}
 	began, logged := time.Now(), time.Now()
 	var sum bucketSums
-	if err := waitFor(ctx, "offloading", 2*time.Second, func() (_ bool, err error) {
+	if err := s.cluster.WaitFor(ctx, "offloading", 2*time.Second, func() (_ bool, err error) {
 		sum, err = s.readBucketStatus(ctx)
 		if err == nil && time.Since(logged) > 30*time.Second {
 			logged = time.Now()

@@ -2,7 +2,6 @@ package capacity
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/lab/garage"
-	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 )
@@ -34,7 +32,6 @@ const (
 type store struct {
 	o     *Options
 	point *Point
-	dir   string
 	began time.Time
 
 	cluster  *lab.Cluster
@@ -46,14 +43,11 @@ type store struct {
 
 func (s *store) node() *lab.Node { return s.cluster.Nodes[0] }
 
-func (s *store) stop() (err error) {
-	if s.cluster != nil {
-		err = s.cluster.Stop()
+func (s *store) stopGarage() error {
+	if s.garage == nil {
+		return nil
 	}
-	if s.garage != nil {
-		err = errors.Join(err, s.garage.Stop())
-	}
-	return err
+	return s.garage.Stop()
 }
 
 func (s *store) logStep(format string, args ...any) {
@@ -167,35 +161,6 @@ const (
 
 func (s *store) setEraseWithin(ctx context.Context, d time.Duration) error {
 	return s.runCLI(ctx, "config", "set", "store.erase_within", d.String())
-}
-
-// waitFor polls a condition, for at most stepTime.
-func waitFor(ctx context.Context, what string, every time.Duration, cond func() (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, stepTime)
-	defer cancel()
-	if err := process.Poll(ctx, every, cond); err != nil {
-		return fmt.Errorf("waiting for %s: %w", what, err)
-	}
-	return nil
-}
-
-// waitComplete waits until a node reports that every group has a leader, and that every
-// member has all states and bodies.
-func (s *store) waitComplete(ctx context.Context, at *lab.Node) error {
-	return waitFor(ctx, at.Name+" to be complete", 200*time.Millisecond, func() (bool, error) {
-		status, err := s.cluster.Status(ctx, at)
-		if err != nil {
-			return false, err
-		}
-		done := len(status.Nodes) == len(s.cluster.Nodes) && len(status.Groups) > 1
-		for _, n := range status.Nodes {
-			done = done && n.Reachable && n.Complete
-		}
-		for _, g := range status.Groups {
-			done = done && g.Leader != "" && len(g.Replicas) == len(status.Nodes)
-		}
-		return done, nil
-	})
 }
 
 // The metrics that are read.

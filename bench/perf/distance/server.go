@@ -47,11 +47,9 @@ func (s *server) readLeaders(ctx context.Context) (changed bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	old := s.leaders
-	if err := s.cluster.Wait(ctx, func() (bool, error) {
-		s.leaders, err = s.cluster.Groups(ctx, s.cluster.Nodes[0])
-		return err == nil && !slices.Contains(slices.Collect(maps.Values(s.leaders)), nil), err
-	}); err != nil {
-		return false, fmt.Errorf("waiting for leaders: %w", err)
+	s.leaders, err = s.cluster.WaitLeaders(ctx, s.cluster.Nodes[0])
+	if err != nil {
+		return false, err
 	}
 	return !maps.Equal(old, s.leaders), nil
 }

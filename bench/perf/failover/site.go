@@ -40,56 +40,49 @@ type site struct{ *lab.Cluster }
 // runOnCluster calls work with a new cluster, and then removes that. name appears in errors and in
 // the names of the logs.
 func (o Setting) runOnCluster(ctx context.Context, name string, accounts int, work func(*site) error) error {
-	dir, err := os.MkdirTemp("", "altmail-failover-")
-	if err != nil {
-		return err
+	launch := lab.Launch{
+		Bin:          o.Bin,
+		Nodes:        3,
+		Accounts:     accounts,
+		MailGroups:   1,
+		Disks:        !o.realDisks,
+		DefaultCache: true,
+		// Otherwise the nodes report the missing Internet while an alert is queued.
+		Settings: func(string) string { return "[outbound]\nloopback_only = true\n" },
 	}
-	s, err := o.startSite(ctx, dir, accounts)
-	if err == nil {
-		err = errors.Join(work(s), s.Stop(), s.saveLogs(o.Logs, name))
-	}
-	err = errors.Join(err, os.RemoveAll(dir))
+	err := launch.RunInScratch(ctx, o.startCluster, func(c *lab.Cluster) error {
+		s := &site{c}
+		return errors.Join(work(s), s.saveLogs(o.Logs, name))
+	})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil
 }
 
-func (o Setting) startSite(ctx context.Context, dir string, accounts int) (*site, error) {
-	cert, key, err := lab.WriteSelfSigned(dir, "*.altmail.example")
+// startCluster starts a launch in a new network, with the distances of the setting.
+func (o Setting) startCluster(l lab.Launch, ctx context.Context) (_ *lab.Cluster, err error) {
+	l.CertFile, l.KeyFile, err = lab.WriteSelfSigned(l.Dir, "*.altmail.example")
 	if err != nil {
 		return nil, err
 	}
-	network, err := lan.Open(rand.Uint64(), slog.Default())
+	l.Network, err = lan.Open(rand.Uint64(), slog.Default())
 	if err != nil {
 		return nil, err
 	}
-	network.UseEthernetMTU()
-	ctx, cancel := context.WithTimeout(ctx, stepTime+time.Duration(accounts)*time.Second)
+	l.Network.UseEthernetMTU()
+	ctx, cancel := context.WithTimeout(ctx, stepTime+time.Duration(l.Accounts)*time.Second)
 	defer cancel()
-	c, err := lab.Launch{
-		Bin:          o.Bin,
-		Dir:          dir,
-		Nodes:        3,
-		Accounts:     accounts,
-		MailGroups:   1,
-		Network:      network,
-		Disks:        !o.realDisks,
-		DefaultCache: true,
-		CertFile:     cert,
-		KeyFile:      key,
-		// Otherwise the nodes report the missing Internet while an alert is queued.
-		Settings: func(string) string { return "[outbound]\nloopback_only = true\n" },
-	}.Start(ctx)
+	c, err := l.Start(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for i, from := range c.Nodes {
 		for j, to := range c.Nodes {
-			network.Set(from.Host, to.Host, lan.Rule{Delay: o.RTT.Between(i, j) / 2})
+			c.Net.Set(from.Host, to.Host, lan.Rule{Delay: o.RTT.Between(i, j) / 2})
 		}
 	}
-	return &site{c}, nil
+	return c, nil
 }
 
 // setDistance sets the round trip time between two hosts.
@@ -122,7 +115,8 @@ func (s *site) listOthers(n *lab.Node) []*lab.Node {
 	return slices.DeleteFunc(slices.Clone(s.Nodes), func(other *lab.Node) bool { return other == n })
 }
 
-// waitFor waits until a condition holds, but at most for stepTime.
+// waitFor waits until a condition holds, but at most for stepTime. Unlike WaitFor, it lets a sick
+// node end meanwhile.
 func (s *site) waitFor(ctx context.Context, what string, holds func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTime)
 	defer cancel()

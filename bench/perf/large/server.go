@@ -69,26 +69,12 @@ func (s *server) chooseFollower(ctx context.Context) error {
 	defer cancel()
 	nodes := s.cluster.Nodes
 	at := nodes[slices.IndexFunc(nodes, (*lab.Node).Up)]
-	var leader *lab.Node
-	var lastErr error
-	err := s.cluster.Wait(ctx, func() (bool, error) {
-		leader, lastErr = s.findLeader(ctx, at) // it fails during an election
-		return lastErr == nil && leader.Up(), nil
-	})
+	leader, err := s.cluster.WaitAccountLeader(ctx, at, s.accounts[largeUser].Address)
 	if err != nil {
-		return fmt.Errorf("wait for a leader: %w", errors.Join(err, lastErr))
+		return err
 	}
 	s.node = slices.IndexFunc(nodes, func(n *lab.Node) bool { return n != leader && n.Up() })
 	return nil
-}
-
-// findLeader asks a node for the leader of the large account's group.
-func (s *server) findLeader(ctx context.Context, at *lab.Node) (*lab.Node, error) {
-	group, err := s.cluster.AccountGroup(ctx, at, s.accounts[largeUser].Address)
-	if err != nil {
-		return nil, err
-	}
-	return s.cluster.Leader(ctx, at, group)
 }
 
 func (s *server) stopPeer(ctx context.Context) error {

@@ -70,9 +70,10 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 		settings = "[outbound]\nrecipients_per_day = 0\nnew_recipients_per_day = 0\nqueue_messages = 1000000\nqueue_size = \"10GiB\"\n"
 	}
 	launch := lab.Launch{
-		Bin:   a.cfg.Altmail,
-		Dir:   dir,
-		Nodes: a.nodes,
+		Bin:       a.cfg.Altmail,
+		Dir:       dir,
+		Nodes:     a.nodes,
+		DemoFlags: flags,
 		Settings: func(node string) string {
 			if node == "node1" && a.cfg.POP3S != "" {
 				return settings + fmt.Sprintf("[pop3s]\nlisten = [%q]\n", a.cfg.POP3S)
@@ -83,7 +84,7 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 	if a.nodes > 1 {
 		launch.RTT = a.cfg.RTT
 	}
-	c, err := launch.StartBenchmark(ctx, flags...)
+	c, err := launch.StartBenchmark(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -156,7 +156,7 @@ func (s *site) addCustomer(ctx context.Context, i int, hash string) error {
 	}
 	session := stripetest.Session{ID: stripetest.NewID("cs"), PaymentLink: prepaidLink, PaymentIntent: stripetest.NewID("pi")}
 	event := stripetest.Customer{Reference: account.PaymentReference}.CompleteCheckout(session, time.Now(), true)
-	return s.waitFor(ctx, "a payment", time.Second, func() (bool, error) {
+	return s.cluster.WaitFor(ctx, "a payment", time.Second, func() (bool, error) {
 		err := s.postEvent(ctx, event)
 		if errors.Is(err, errUnavailable) {
 			return false, nil

@@ -86,26 +86,23 @@ func (s *survey) measureJoins(ctx context.Context) error {
 
 // joinNode adds a node, and returns when it has all data and has served a message.
 func (s *survey) joinNode(ctx context.Context) error {
-	n, err := s.configureNode(ctx)
+	n, err := s.cluster.AddNode(ctx, fmt.Sprintf("node%d", len(s.cluster.Nodes)+1))
 	if err != nil {
 		return err
 	}
 	if err := s.cluster.Join(ctx, n, s.first); err != nil {
 		return err
 	}
-	if err := s.waitReady(ctx, n); err != nil {
+	if err := s.cluster.WaitReady(ctx, n); err != nil {
 		return err
 	}
-	err = s.waitFor(ctx, n.Name+" to be complete", 200*time.Millisecond, func() (bool, error) {
+	if err := s.cluster.WaitComplete(ctx, n); err != nil {
+		return err
+	}
+	err = s.cluster.WaitFor(ctx, n.Name+" to vote", 200*time.Millisecond, func() (bool, error) {
 		var status lab.Status
-		if err := n.CallAdmin(ctx, "ClusterStatus", nil, &status); err != nil {
-			return false, err
-		}
-		isComplete := status.Healthy && len(status.Nodes) == len(s.cluster.Nodes)
-		for _, member := range status.Nodes {
-			isComplete = isComplete && member.Complete
-		}
-		return isComplete, nil
+		err := n.CallAdmin(ctx, "ClusterStatus", nil, &status)
+		return status.Healthy, err
 	})
 	if err != nil {
 		return err

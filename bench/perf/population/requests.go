@@ -182,7 +182,7 @@ func (s *survey) measurePlan(ctx context.Context) error {
 		}
 		for i := range quotaSamples {
 			request := &adminpb.ShowAccountRequest{Address: formatAddress(i * s.accounts / quotaSamples)}
-			err := s.waitFor(ctx, "the new quota", 200*time.Millisecond, func() (bool, error) {
+			err := s.cluster.WaitFor(ctx, "the new quota", 200*time.Millisecond, func() (bool, error) {
 				a, err := s.admin.ShowAccount(ctx, request)
 				return a.GetQuotaBytes() == 6<<30, err
 			})

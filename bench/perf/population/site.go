@@ -17,7 +17,6 @@ import (
 	"github.com/miekg/dns"
 
 	"altmail.se/altmail/bench/lab"
-	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provider/stripe"
@@ -29,6 +28,7 @@ const stepTime = 30 * time.Minute
 // site is a cluster in a scratch directory. All requests go to its first node.
 type site struct {
 	accounts int
+	dir      string
 	cluster  *lab.Cluster
 	first    *lab.Node
 	resolver *dns.Server
@@ -38,41 +38,33 @@ type site struct {
 	began    time.Time
 }
 
-// withSite calls work with a site whose first node is configured but has no data. It then kills the
-// nodes and removes their directory, which it has made in scratch.
-func withSite(ctx context.Context, bin, scratch string, accounts int, log io.Writer, work func(*site) error) (err error) {
-	dir, err := os.MkdirTemp(scratch, "altmail-growth-")
+// withSite calls work with a site in scratch, whose first node is configured but has no data.
+func withSite(ctx context.Context, bin, scratch string, accounts int, log io.Writer, work func(*site) error) error {
+	resolver, err := startResolver()
 	if err != nil {
 		return err
 	}
-	s := &site{accounts: accounts, log: log, began: time.Now()}
-	s.cluster = &lab.Cluster{Bin: bin, Dir: dir, Launch: lab.Launch{DefaultCache: true, Settings: s.formatSettings}}
-	defer func() { err = errors.Join(err, s.removeCluster()) }()
-	s.resolver, err = startResolver()
+	s := &site{accounts: accounts, resolver: resolver, log: log, began: time.Now()}
+	launch := lab.Launch{Bin: bin, Dir: scratch, DefaultCache: true, Settings: s.formatSettings, Patience: stepTime}
+	configure := func(l lab.Launch, ctx context.Context) (*lab.Cluster, error) {
+		s.dir = l.Dir
+		return l.Configure(ctx)
+	}
+	err = launch.RunInScratch(ctx, configure, func(c *lab.Cluster) error {
+		s.cluster = c
+		s.first = c.Nodes[0]
+		s.admin = adminpbconnect.NewAdminClient(makeSocketClient(s.first.Socket), "http://altmail")
+		s.web = makeSocketClient(s.locateWebSocket(s.first.Name))
+		errs := []error{work(s)}
+		for _, n := range c.Nodes {
+			errs = append(errs, n.Kill()) // the data is not needed any more
+		}
+		return errors.Join(errs...)
+	})
 	if err != nil {
-		return err
+		err = fmt.Errorf("%d accounts: %w", accounts, err)
 	}
-	s.first, err = s.configureNode(ctx)
-	if err != nil {
-		return err
-	}
-	s.admin = adminpbconnect.NewAdminClient(makeSocketClient(s.first.Socket), "http://altmail")
-	s.web = makeSocketClient(s.locateWebSocket(s.first.Name))
-	if err := work(s); err != nil {
-		return fmt.Errorf("%d accounts: %w\n%s", accounts, err, s.first.Log(10))
-	}
-	return nil
-}
-
-func (s *site) removeCluster() error {
-	var errs []error
-	for _, n := range s.cluster.Nodes {
-		errs = append(errs, n.Kill())
-	}
-	if s.resolver != nil {
-		errs = append(errs, s.resolver.Shutdown())
-	}
-	return errors.Join(append(errs, os.RemoveAll(s.cluster.Dir))...)
+	return errors.Join(err, resolver.Shutdown())
 }
 
 func (s *site) logStep(step string) {
@@ -98,23 +90,13 @@ func startResolver() (*dns.Server, error) {
 }
 
 func (s *site) locateWebSocket(node string) string {
-	return filepath.Join(s.cluster.Dir, node, "web.sock")
+	return filepath.Join(s.dir, node, "web.sock")
 }
 
 // formatSettings returns the tables that a node needs besides those of package lab.
 func (s *site) formatSettings(node string) string {
 	return fmt.Sprintf("[web]\nplain = [%q]\nbehind_proxy = true\n[outbound]\nloopback_only = true\nresolver = %q\n",
 		"unix:"+s.locateWebSocket(node), s.resolver.PacketConn.LocalAddr())
-}
-
-// configureNode adds a node that has neither joined nor started.
-func (s *site) configureNode(ctx context.Context) (*lab.Node, error) {
-	n, err := s.cluster.Make(ctx, fmt.Sprintf("node%d", len(s.cluster.Nodes)+1), nil)
-	if err != nil {
-		return nil, err
-	}
-	s.cluster.Nodes = append(s.cluster.Nodes, n)
-	return n, nil
 }
 
 func makeSocketClient(socket string) *http.Client {
@@ -127,43 +109,18 @@ func makeSocketClient(socket string) *http.Client {
 	}}
 }
 
-// waitFor polls a condition. It fails if a node ends meanwhile.
-func (s *site) waitFor(ctx context.Context, what string, every time.Duration, isMet func() (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, stepTime)
-	defer cancel()
-	err := process.Poll(ctx, every, func() (bool, error) {
-		for _, n := range s.cluster.Nodes {
-			if ended, err := n.Ended(); ended {
-				return false, fmt.Errorf("%s: %w", n.Name, errors.Join(lab.ErrEnded, err))
-			}
-		}
-		return isMet()
-	})
-	if err != nil {
-		return fmt.Errorf("waiting for %s: %w", what, err)
-	}
-	return nil
-}
-
 // startFirst starts the first node, and waits until it is ready.
 func (s *site) startFirst(ctx context.Context) error {
 	if err := s.cluster.StartNode(ctx, s.first); err != nil {
 		return err
 	}
-	return s.waitReady(ctx, s.first)
-}
-
-func (s *site) waitReady(ctx context.Context, n *lab.Node) error {
-	return s.waitFor(ctx, n.Name+" to be ready", 20*time.Millisecond, func() (bool, error) {
-		status, err := n.AskSocket(ctx, http.MethodGet, "/readyz")
-		return err == nil && status == http.StatusOK, nil
-	})
+	return s.cluster.WaitReady(ctx, s.first)
 }
 
 // waitForAccounts waits until the first node can count the accounts of each plan. A node that is
 // ready may still be loading its account table.
 func (s *site) waitForAccounts(ctx context.Context) error {
-	return s.waitFor(ctx, "the account table", 20*time.Millisecond, func() (bool, error) {
+	return s.cluster.WaitFor(ctx, "the account table", 20*time.Millisecond, func() (bool, error) {
 		_, err := s.admin.ListPlans(ctx, &adminpb.ListPlansRequest{})
 		if connect.CodeOf(err) == connect.CodeUnavailable {
 			return false, nil
@@ -175,7 +132,7 @@ func (s *site) waitForAccounts(ctx context.Context) error {
 // waitForAddress waits until the only node has announced its cluster port. The population was made
 // with another one, which a grant or a join token would name until then.
 func (s *site) waitForAddress(ctx context.Context) error {
-	return s.waitFor(ctx, "the node's new address", 20*time.Millisecond, func() (bool, error) {
+	return s.cluster.WaitFor(ctx, "the node's new address", 20*time.Millisecond, func() (bool, error) {
 		status, err := s.admin.ClusterStatus(ctx, &adminpb.ClusterStatusRequest{})
 		if err != nil {
 			return false, err
