@@ -51,27 +51,24 @@ const (
 )
 
 // rows are the lines of the table.
-var rows = []struct {
-	figure, title string
-	plotted       bool
-}{
-	{memory, "MB of resident memory", true},
-	{deliveryRate, "short deliveries per s", false},
-	{deliveryCPU, "ms of CPU per delivery", false},
-	{selectTime, "ms for SELECT", false},
-	{listTime, "ms to FETCH all envelopes", false},
-	{fetchTime, "ms to FETCH 100 messages", false},
-	{restartTime, "s from kill -9 to a SELECT", false},
-	{erasureBytes, "MB written to erase 100 messages", true},
-	{stateBytes, "MB of state, which each pass also rewrites", false},
-	{diskBytes, "MB on a node's disk", false},
-	{diskBytesOffloaded, "MB on a node's disk, with a bucket", true},
-	{bucketBytes, "MB in the bucket", false},
-	{offloadTime, "s to offload them", false},
-	{joinTime, "s until a new node is complete", false},
-	{joinTimeOffloaded, "s until a new node is complete, with a bucket", true},
-	{rateRunning, "deliveries per s, store running", false},
-	{rateStopped, "deliveries per s, store stopped", false},
+var rows = []report.SeriesRow{
+	{Figure: memory, Title: "MB of resident memory", Axis: report.LinearPlot},
+	{Figure: deliveryRate, Title: "short deliveries per s"},
+	{Figure: deliveryCPU, Title: "ms of CPU per delivery"},
+	{Figure: selectTime, Title: "ms for SELECT"},
+	{Figure: listTime, Title: "ms to FETCH all envelopes"},
+	{Figure: fetchTime, Title: "ms to FETCH 100 messages"},
+	{Figure: restartTime, Title: "s from kill -9 to a SELECT"},
+	{Figure: erasureBytes, Title: "MB written to erase 100 messages", Axis: report.LogPlot},
+	{Figure: stateBytes, Title: "MB of state, which each pass also rewrites"},
+	{Figure: diskBytes, Title: "MB on a node's disk"},
+	{Figure: diskBytesOffloaded, Title: "MB on a node's disk, with a bucket", Axis: report.LogPlot},
+	{Figure: bucketBytes, Title: "MB in the bucket"},
+	{Figure: offloadTime, Title: "s to offload them"},
+	{Figure: joinTime, Title: "s until a new node is complete"},
+	{Figure: joinTimeOffloaded, Title: "s until a new node is complete, with a bucket", Axis: report.LogPlot},
+	{Figure: rateRunning, Title: "deliveries per s, store running"},
+	{Figure: rateStopped, Title: "deliveries per s, store stopped"},
 }
 
 // describeStore returns the heading of the point's column.
@@ -84,66 +81,23 @@ func (p *Point) describeStore() string {
 	return text
 }
 
-// makeTable returns a row for each measured figure and a column for each store.
-func (r *Result) makeTable() report.Table {
-	t := report.Table{Head: []string{""}}
-	var columns []map[string]float64
+func (r *Result) makeSeries() report.Series {
+	s := report.Series{Date: r.Date, Command: r.Command, Unit: "messages", Curves: []string{"altmail"}, Rows: rows}
 	for _, p := range r.Points {
-		columns = append(columns, p.Figures)
-		t.Head = append(t.Head, p.describeStore())
+		s.Columns = append(s.Columns, report.SeriesColumn{Heading: p.describeStore(), Curve: "altmail", Size: p.Messages, Figures: p.Figures})
 	}
-	for _, row := range rows {
-		t.AddFigure(row.title, row.figure, columns)
-	}
-	return t
+	return s
 }
 
 // Text writes the table for a terminal.
-func (r *Result) Text(w io.Writer) error { return r.writeTable(w, report.Table.Text) }
+func (r *Result) Text(w io.Writer) error { return r.makeSeries().MakeDocument().Text(w) }
 
 // JSON writes the result as one line.
 func (r *Result) JSON(w io.Writer) error { return json.NewEncoder(w).Encode(r) }
 
-func (r *Result) writeTable(w io.Writer, write func(report.Table, io.Writer) error) error {
-	if _, err := fmt.Fprintf(w, "%s\n\n    %s\n\n", r.Date.Format(time.DateOnly), r.Command); err != nil {
-		return err
-	}
-	return write(r.makeTable(), w)
-}
-
-// makePanels returns a plot of cost against size for each plotted figure that was measured.
-func (r *Result) makePanels() (panels []report.Panel) {
-	for _, row := range rows {
-		line := report.Line{Name: "altmail"}
-		for _, p := range r.Points {
-			if v := p.Figures[row.figure]; v > 0 {
-				line.X = append(line.X, float64(p.Messages))
-				line.Y = append(line.Y, v)
-			}
-		}
-		if row.plotted && len(line.X) > 0 {
-			panels = append(panels, report.Panel{
-				Title: row.title,
-				X:     "messages",
-				LogY:  row.figure != memory,
-				Lines: []report.Line{line},
-			})
-		}
-	}
-	return panels
-}
-
-// WriteFiles writes the table into dir as Markdown and JSON, and the plot as SVG and PNG.
-// The files are named "growth", with the format's extension.
+// WriteFiles writes the table into dir as Markdown and JSON, and the plot as SVG and PNG. The files
+// are named "growth", with the format's extension.
 func (r *Result) WriteFiles(dir string) error {
-	files := map[string]func(io.Writer) error{
-		"json": r.JSON,
-		"md":   func(w io.Writer) error { return r.writeTable(w, report.Table.Markdown) },
-	}
-	if panels := r.makePanels(); len(panels) > 0 {
-		for _, format := range []string{"svg", "png"} {
-			files[format] = func(w io.Writer) error { return report.WritePanels(w, format, panels) }
-		}
-	}
-	return report.WriteFormats(dir, "growth", files)
+	s := r.makeSeries()
+	return report.WriteFiles(dir, "growth", s.MakeDocument().Markdown, r.JSON, s.MakePanels())
 }

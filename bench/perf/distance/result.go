@@ -1,7 +1,6 @@
 package distance
 
 import (
-	"bytes"
 	"fmt"
 	"io"
 
@@ -15,28 +14,21 @@ type Result struct {
 }
 
 // Text writes one table for each part, for a terminal.
-func (r *Result) Text(w io.Writer) error { return r.writeTables(w, report.Table.Text) }
+func (r *Result) Text(w io.Writer) error { return r.makeDocument().Text(w) }
 
 // Markdown writes one table for each part.
-func (r *Result) Markdown(w io.Writer) error { return r.writeTables(w, report.Table.Markdown) }
+func (r *Result) Markdown(w io.Writer) error { return r.makeDocument().Markdown(w) }
 
-func (r *Result) writeTables(w io.Writer, write func(report.Table, io.Writer) error) error {
-	var b bytes.Buffer
-	fmt.Fprintf(&b, "%s. Medians of the rounds [min–max].", r.Date.Format("2006-01-02"))
+func (r *Result) makeDocument() report.Document {
+	d := report.Document{Head: r.Date.Format("2006-01-02") + ". Medians of the rounds [min–max]."}
 	for _, p := range r.Peers {
-		fmt.Fprintf(&b, " %s: %s%s.", p.Name, p.Version, p.Skipped)
+		d.Head += fmt.Sprintf(" %s: %s%s.", p.Name, p.Version, p.Skipped)
 	}
-	fmt.Fprintf(&b, "\n\n    %s\n", r.Command)
+	d.Head += fmt.Sprintf("\n\n    %s\n", r.Command)
 	for _, p := range r.parts {
-		if t := r.SideBySide(p.works, p.listColumns(), p.ratios); len(t.Rows) > 0 {
-			fmt.Fprintf(&b, "\n%s:\n\n", p.title)
-			if err := write(t, &b); err != nil {
-				return err
-			}
-		}
+		d.Sections = append(d.Sections, report.Section{Title: p.title, Table: r.SideBySide(p.works, p.listColumns(), p.ratios)})
 	}
-	_, err := b.WriteTo(w)
-	return err
+	return d
 }
 
 // WriteFiles writes the tables into dir as Markdown and JSON, and the plot of the part

@@ -120,12 +120,12 @@ func (r *Links) CheckTargets() error {
 }
 
 // Text writes the table for a terminal.
-func (r *Links) Text(w io.Writer) error { return r.writeTable(w, report.Table.Text) }
+func (r *Links) Text(w io.Writer) error { return r.makeDocument().Text(w) }
 
 // Markdown writes the table.
-func (r *Links) Markdown(w io.Writer) error { return r.writeTable(w, report.Table.Markdown) }
+func (r *Links) Markdown(w io.Writer) error { return r.makeDocument().Markdown(w) }
 
-func (r *Links) writeTable(w io.Writer, write func(report.Table, io.Writer) error) error {
+func (r *Links) makeDocument() report.Document {
 	t := report.Table{Head: []string{
 		"work", "program", "idle ms", "median ms", "times idle", "p95 ms", "refused", "dropped", "elections", "alerts", "sick", "seconds", "share",
 	}}
@@ -145,12 +145,9 @@ func (r *Links) writeTable(w io.Writer, write func(report.Table, io.Writer) erro
 			fmt.Sprintf("%.0f", row.Seconds), share,
 		})
 	}
-	_, err := fmt.Fprintf(w, "%s. The nodes are %s apart and %d ms from their clients. Each link queues up to %d ms.\n\n",
+	head := fmt.Sprintf("%s. The nodes are %s apart and %d ms from their clients. Each link queues up to %d ms.\n",
 		r.Date.Format(time.DateOnly), r.RTT, r.ClientRTT, r.Queue)
-	if err != nil {
-		return err
-	}
-	return write(t, w)
+	return report.Document{Head: head, Sections: []report.Section{{Table: t}}}
 }
 
 // JSON writes all figures.
@@ -163,5 +160,5 @@ func (r *Links) WriteFiles(dir string) error {
 	for _, row := range r.Rows {
 		panels = addLine(panels, row.formatTitle(), "seconds of the work", makeLine(row.Program, row.Timeline))
 	}
-	return writeFiles(dir, "links", r.Markdown, r.JSON, panels)
+	return report.WriteFiles(dir, "links", r.Markdown, r.JSON, panels)
 }

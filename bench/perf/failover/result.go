@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -148,31 +147,21 @@ func (r *Result) makeTable(role string) report.Table {
 }
 
 // Text writes one table for each role, for a terminal.
-func (r *Result) Text(w io.Writer) error { return r.writeTables(w, report.Table.Text) }
+func (r *Result) Text(w io.Writer) error { return r.makeDocument().Text(w) }
 
 // Markdown writes one table for each role.
-func (r *Result) Markdown(w io.Writer) error { return r.writeTables(w, report.Table.Markdown) }
+func (r *Result) Markdown(w io.Writer) error { return r.makeDocument().Markdown(w) }
 
-func (r *Result) writeTables(w io.Writer, write func(report.Table, io.Writer) error) error {
-	var b bytes.Buffer
-	fmt.Fprintf(&b, "%s, %s. The nodes are %s apart, %d clients wait in IDLE, and each failure lasts %.0f s. Times are in seconds.",
+func (r *Result) makeDocument() report.Document {
+	head := fmt.Sprintf("%s, %s. The nodes are %s apart, %d clients wait in IDLE, and each failure lasts %.0f s. Times are in seconds.",
 		r.Date.Format(time.DateOnly), r.Version, r.RTT, r.Clients, r.Seconds)
 	if r.Before != nil {
-		fmt.Fprintf(&b, " The figures in parentheses are those of %s.", r.Before.Version)
+		head += fmt.Sprintf(" The figures in parentheses are those of %s.", r.Before.Version)
 	}
-	b.WriteString("\n")
-	for _, role := range []string{Leader, Follower} {
-		t := r.makeTable(role)
-		if len(t.Rows) == 0 {
-			continue
-		}
-		fmt.Fprintf(&b, "\nA sick %s:\n\n", role)
-		if err := write(t, &b); err != nil {
-			return err
-		}
-	}
-	_, err := b.WriteTo(w)
-	return err
+	return report.Document{Head: head + "\n", Sections: []report.Section{
+		{Title: "A sick " + Leader, Table: r.makeTable(Leader)},
+		{Title: "A sick " + Follower, Table: r.makeTable(Follower)},
+	}}
 }
 
 // JSON writes all figures.
@@ -181,16 +170,7 @@ func (r *Result) JSON(w io.Writer) error { return json.NewEncoder(w).Encode(r) }
 // WriteFiles writes the tables into dir as Markdown and JSON, and the plot as SVG and PNG. The
 // files are named "failover", with the format's extension.
 func (r *Result) WriteFiles(dir string) error {
-	return writeFiles(dir, "failover", r.Markdown, r.JSON, r.makePanels())
-}
-
-func writeFiles(dir, name string, writeMarkdown, writeJSON func(io.Writer) error, panels []report.Panel) error {
-	files := map[string]func(io.Writer) error{"md": writeMarkdown, "json": writeJSON}
-	if len(panels) > 0 {
-		files["svg"] = func(w io.Writer) error { return report.WritePanels(w, "svg", panels) }
-		files["png"] = func(w io.Writer) error { return report.WritePanels(w, "png", panels) }
-	}
-	return report.WriteFormats(dir, name, files)
+	return report.WriteFiles(dir, "failover", r.Markdown, r.JSON, r.makePanels())
 }
 
 // makePanels plots the latency of large deliveries at the healthy nodes, with one panel for each failure.

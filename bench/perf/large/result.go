@@ -1,7 +1,6 @@
 package large
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -201,36 +200,22 @@ func (s Share) makeCells() []string {
 }
 
 // Text writes the tables for a terminal.
-func (rs Report) Text(w io.Writer) error { return rs.writeTables(w, report.Table.Text) }
+func (rs Report) Text(w io.Writer) error { return rs.makeDocument().Text(w) }
 
 // Markdown writes the tables.
-func (rs Report) Markdown(w io.Writer) error { return rs.writeTables(w, report.Table.Markdown) }
+func (rs Report) Markdown(w io.Writer) error { return rs.makeDocument().Markdown(w) }
 
-func (rs Report) writeTables(w io.Writer, write func(report.Table, io.Writer) error) error {
-	var b bytes.Buffer
+func (rs Report) makeDocument() report.Document {
+	var runs []string
 	for _, r := range rs {
-		fmt.Fprintf(&b, "%s, %d folders, %s:\n\n    %s\n\n",
-			r.Date.Format(time.DateOnly), r.Folders, strings.Join(r.Versions, ", "), r.Command)
+		runs = append(runs, fmt.Sprintf("%s, %d folders, %s:\n\n    %s\n",
+			r.Date.Format(time.DateOnly), r.Folders, strings.Join(r.Versions, ", "), r.Command))
 	}
-	for _, section := range []struct {
-		title string
-		table report.Table
-	}{
-		{"One large account, with half of its mail in INBOX, while another user is active", rs.makeWorkTable()},
-		{"A rare word at one node, and at another after the loss of that node", rs.makeFailoverTable()},
-		{"Two accounts that repeat the same job at one node", rs.makeShareTable()},
-	} {
-		if len(section.table.Rows) == 0 {
-			continue
-		}
-		fmt.Fprintf(&b, "%s:\n\n", section.title)
-		if err := write(section.table, &b); err != nil {
-			return err
-		}
-		b.WriteString("\n")
-	}
-	_, err := b.WriteTo(w)
-	return err
+	return report.Document{Head: strings.Join(runs, "\n"), Sections: []report.Section{
+		{Title: "One large account, with half of its mail in INBOX, while another user is active", Table: rs.makeWorkTable()},
+		{Title: "A rare word at one node, and at another after the loss of that node", Table: rs.makeFailoverTable()},
+		{Title: "Two accounts that repeat the same job at one node", Table: rs.makeShareTable()},
+	}}
 }
 
 // makePanel returns the plot of a work's seconds against the size of the account. It has no lines
@@ -265,17 +250,11 @@ func (rs Report) makePanel(work string) report.Panel {
 // WriteFiles writes the tables into dir as Markdown, and the plot as SVG and PNG. The files are
 // named "large", with the format's extension.
 func (rs Report) WriteFiles(dir string) error {
-	files := map[string]func(io.Writer) error{"md": rs.Markdown}
 	var panels []report.Panel
 	for _, work := range works {
 		if panel := rs.makePanel(work); len(panel.Lines) > 0 {
 			panels = append(panels, panel)
 		}
 	}
-	if len(panels) > 0 {
-		for _, format := range []string{"svg", "png"} {
-			files[format] = func(w io.Writer) error { return report.WritePanels(w, format, panels) }
-		}
-	}
-	return report.WriteFormats(dir, "large", files)
+	return report.WriteFiles(dir, "large", rs.Markdown, nil, panels)
 }

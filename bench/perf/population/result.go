@@ -2,7 +2,6 @@ package population
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 	"time"
 
@@ -53,106 +52,67 @@ const (
 )
 
 // rows are the lines of the table.
-var rows = []struct {
-	figure, title string
-	plotted       bool
-}{
-	{renewalCPU, "a renewal, CPU ms", true},
-	{importCPU, "a line of billing import, CPU ms", true},
-	{customerCPU, "account list --customer, CPU ms", true},
-	{traceCPU, "trace --to, CPU ms", true},
-	{greetingCPU, "the first greeting, CPU ms", true},
-	{greetingTime, "the first greeting, ms", false},
-	{idleCPU, "an idle node, CPU ms per s", true},
-	{accountListCPU, "account list, CPU ms", true},
-	{domainListCPU, "domain list, CPU ms", true},
-	{planCPU, "a plan's new quota, CPU ms", true},
-	{fullBackupBytes, "a full backup, MB", false},
-	{nextBackupBytes, "a backup after 200 messages, MB", true},
-	{renewalsRefused, "80 renewals at once, refused", false},
-	{renewalsTime, "80 renewals at once, s", false},
-	{startTime, "a start until ready, s", false},
-	{loadedTime, "a start until plan list answers, s", false},
-	{joinTime, "a join, s", false},
-	{rotationTime, "a key rotation, s", false},
-	{fullBackupTime, "a full backup, s", false},
-	{nextBackupTime, "a backup after 200 messages, s", false},
-	{pruneTime, "a prune of the older backup, s", false},
-	{drillTime, "a drill, s", false},
-	{idleMemory + "node1", "memory of an idle node, MB", false},
-	{memory + "node1", "memory of node1 after the renewals, MB", false},
-	{memory + "node2", "memory of node2 after the renewals, MB", false},
-	{memory + "node3", "memory of node3 after the renewals, MB", false},
-	{peakMemory + "node1", "peak memory of node1, MB", false},
-	{peakMemory + "node2", "peak memory of node2, MB", false},
-	{peakMemory + "node3", "peak memory of node3, MB", false},
+var rows = []report.SeriesRow{
+	{Figure: renewalCPU, Title: "a renewal, CPU ms", Axis: report.LogPlot},
+	{Figure: importCPU, Title: "a line of billing import, CPU ms", Axis: report.LogPlot},
+	{Figure: customerCPU, Title: "account list --customer, CPU ms", Axis: report.LogPlot},
+	{Figure: traceCPU, Title: "trace --to, CPU ms", Axis: report.LogPlot},
+	{Figure: greetingCPU, Title: "the first greeting, CPU ms", Axis: report.LogPlot},
+	{Figure: greetingTime, Title: "the first greeting, ms"},
+	{Figure: idleCPU, Title: "an idle node, CPU ms per s", Axis: report.LogPlot},
+	{Figure: accountListCPU, Title: "account list, CPU ms", Axis: report.LogPlot},
+	{Figure: domainListCPU, Title: "domain list, CPU ms", Axis: report.LogPlot},
+	{Figure: planCPU, Title: "a plan's new quota, CPU ms", Axis: report.LogPlot},
+	{Figure: fullBackupBytes, Title: "a full backup, MB"},
+	{Figure: nextBackupBytes, Title: "a backup after 200 messages, MB", Axis: report.LogPlot},
+	{Figure: renewalsRefused, Title: "80 renewals at once, refused"},
+	{Figure: renewalsTime, Title: "80 renewals at once, s"},
+	{Figure: startTime, Title: "a start until ready, s"},
+	{Figure: loadedTime, Title: "a start until plan list answers, s"},
+	{Figure: joinTime, Title: "a join, s"},
+	{Figure: rotationTime, Title: "a key rotation, s"},
+	{Figure: fullBackupTime, Title: "a full backup, s"},
+	{Figure: nextBackupTime, Title: "a backup after 200 messages, s"},
+	{Figure: pruneTime, Title: "a prune of the older backup, s"},
+	{Figure: drillTime, Title: "a drill, s"},
+	{Figure: idleMemory + "node1", Title: "memory of an idle node, MB"},
+	{Figure: memory + "node1", Title: "memory of node1 after the renewals, MB"},
+	{Figure: memory + "node2", Title: "memory of node2 after the renewals, MB"},
+	{Figure: memory + "node3", Title: "memory of node3 after the renewals, MB"},
+	{Figure: peakMemory + "node1", Title: "peak memory of node1, MB"},
+	{Figure: peakMemory + "node2", Title: "peak memory of node2, MB"},
+	{Figure: peakMemory + "node3", Title: "peak memory of node3, MB"},
 }
 
-// makeTable returns a row for each measured figure and a column for each point.
-func (r *Result) makeTable() report.Table {
-	t := report.Table{Head: []string{"accounts"}}
-	var columns []map[string]float64
+func (r *Result) makeSeries() report.Series {
+	s := report.Series{
+		Date:    r.Date,
+		Command: r.Command,
+		Corner:  "accounts",
+		Unit:    "accounts",
+		Curves:  []string{"altmail", "baseline"},
+		Rows:    rows,
+	}
 	for _, p := range r.Points {
-		columns = append(columns, p.Figures)
-		heading := report.GroupThousands(int64(p.Accounts))
+		c := report.SeriesColumn{Heading: report.GroupThousands(int64(p.Accounts)), Curve: "altmail", Size: p.Accounts, Figures: p.Figures}
 		if p.Baseline {
-			heading += ", baseline"
+			c.Heading += ", baseline"
+			c.Curve = "baseline"
 		}
-		t.Head = append(t.Head, heading)
+		s.Columns = append(s.Columns, c)
 	}
-	for _, row := range rows {
-		t.AddFigure(row.title, row.figure, columns)
-	}
-	return t
+	return s
 }
 
 // Text writes the table for a terminal.
-func (r *Result) Text(w io.Writer) error { return r.writeTable(w, report.Table.Text) }
+func (r *Result) Text(w io.Writer) error { return r.makeSeries().MakeDocument().Text(w) }
 
 // JSON writes the result as one line.
 func (r *Result) JSON(w io.Writer) error { return json.NewEncoder(w).Encode(r) }
 
-func (r *Result) writeTable(w io.Writer, write func(report.Table, io.Writer) error) error {
-	if _, err := fmt.Fprintf(w, "%s\n\n    %s\n\n", r.Date.Format(time.DateOnly), r.Command); err != nil {
-		return err
-	}
-	return write(r.makeTable(), w)
-}
-
-// makePanels returns a plot of cost against accounts for each plotted figure that was measured.
-func (r *Result) makePanels() (panels []report.Panel) {
-	for _, row := range rows {
-		lines := []report.Line{r.makeLine("altmail", row.figure, false), r.makeLine("baseline", row.figure, true)}
-		if row.plotted && len(lines[0].X) > 0 {
-			panels = append(panels, report.Panel{Title: row.title, X: "accounts", LogY: true, Lines: lines})
-		}
-	}
-	return panels
-}
-
-// makeLine returns the curve of one program's figure.
-func (r *Result) makeLine(name, figure string, baseline bool) report.Line {
-	line := report.Line{Name: name}
-	for _, p := range r.Points {
-		if v := p.Figures[figure]; v > 0 && p.Baseline == baseline {
-			line.X = append(line.X, float64(p.Accounts))
-			line.Y = append(line.Y, v)
-		}
-	}
-	return line
-}
-
 // WriteFiles writes the table into dir as Markdown and JSON, and the plot as SVG and PNG. The files
 // are named "population", with the format's extension.
 func (r *Result) WriteFiles(dir string) error {
-	files := map[string]func(io.Writer) error{
-		"json": r.JSON,
-		"md":   func(w io.Writer) error { return r.writeTable(w, report.Table.Markdown) },
-	}
-	if panels := r.makePanels(); len(panels) > 0 {
-		for _, format := range []string{"svg", "png"} {
-			files[format] = func(w io.Writer) error { return report.WritePanels(w, format, panels) }
-		}
-	}
-	return report.WriteFormats(dir, "population", files)
+	s := r.makeSeries()
+	return report.WriteFiles(dir, "population", s.MakeDocument().Markdown, r.JSON, s.MakePanels())
 }

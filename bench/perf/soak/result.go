@@ -213,11 +213,5 @@ func (r *Result) JSON(w io.Writer) error {
 
 // WriteFiles writes the result into dir as Markdown and JSON, and plots its samples.
 func (r *Result) WriteFiles(dir string) error {
-	formats := map[string]func(io.Writer) error{"md": r.Text, "json": r.JSON}
-	if panels := r.listPanels(); len(panels) > 0 {
-		for _, format := range []string{"svg", "png"} {
-			formats[format] = func(w io.Writer) error { return report.WritePanels(w, format, panels) }
-		}
-	}
-	return report.WriteFormats(dir, "soak", formats)
+	return report.WriteFiles(dir, "soak", r.Text, r.JSON, r.listPanels())
 }
