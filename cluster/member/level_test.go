@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 
 	"altmail.se/altmail/cluster"
@@ -107,5 +108,16 @@ func TestIdentityKeepsLevel(t *testing.T) {
 		if got := follower.local.Identity().Level; got != 2 {
 			t.Errorf("the identity has level %d, want 2", got)
 		}
+	}
+}
+
+func TestFetchLevels(t *testing.T) {
+	w := newWorld(t, 1)
+	nodes := w.cluster(4)
+	nodes[0].m.Level = 3
+	nodes[1].m.Level = 2
+	nodes[2].down = true
+	if got := FetchLevels(t.Context(), nodes[0], w.nodes); !slices.Equal(got, []uint32{2, 1}) {
+		t.Errorf("the others that answer have the levels %v", got)
 	}
 }
