@@ -46,7 +46,7 @@ func TestLoginTakenBack(t *testing.T) {
 						t.Error(err)
 					}
 				}}
-				c.Logins.Confirm = a.Confirm
+				c.Logins.Confirmer = a
 			})
 			c := k.dial()
 			c.line()

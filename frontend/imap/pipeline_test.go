@@ -127,7 +127,8 @@ func TestLoginReadIndexes(t *testing.T) {
 		k = newKit(t, func(c *Config) {
 			a, err := auth.New(c.Lookup, 1, nil, slog.New(slog.DiscardHandler))
 			testkit.NoError(t, err)
-			c.Logins.Confirm, c.Logins.Auth = a.Confirm, slowAuth{a, func() {
+			c.Logins.Confirmer = a
+			c.Logins.Auth = slowAuth{a, func() {
 				if kick {
 					k.srv.conns.Kick(func(i SessionInfo) bool { return i.Account == k.alice })
 				}

@@ -20,7 +20,7 @@ func TestNewLocalDomain(t *testing.T) {
 	testkit.MarkSlow(t)
 	for _, domain := range []string{"moved.example", "null.example"} {
 		s := storetest.NewWith(t, storetest.Options{MaxAge: time.Nanosecond})
-		w := &world{T: t, s: s, anna: s.Account("anna@example.org", "secret")}
+		w := newWorldOn(t, s)
 		w.sendTo(1, "bo@"+domain)
 		dir := s.Solo(cluster.Directory)
 		dir.OnRead(func() error {

@@ -92,7 +92,10 @@ func (c client) Send(ctx context.Context, _ *smtpclient.Destination, m *smtpclie
 }
 
 func newWorld(t *testing.T) *world {
-	s := storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond})
+	return newWorldOn(t, storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond}))
+}
+
+func newWorldOn(t *testing.T, s *storetest.Stack) *world {
 	routes := NewRouteTable(domaintable.Store{Lookup: s.Lookup, Commit: s.Commit, Ring: s.Ring})
 	return &world{T: t, s: s, routes: routes, anna: s.Account("anna@example.org", "secret")}
 }
