@@ -17,7 +17,7 @@ type addressCmd struct {
 	Release addressReleaseCmd `cmd:"" help:"End the reservation of a former address, so that any account can get it."`
 
 	Group     addressGroupCmd     `cmd:"" help:"Give one address to several accounts."`
-	Forward   addressForwardCmd   `cmd:"" help:"Forward the mail of an address to other providers; the account keeps a copy."`
+	Forward   addressForwardCmd   `cmd:"" help:"Forward the mail of an address; the account keeps a copy."`
 	Senders   addressSendersCmd   `cmd:"" help:"Let other accounts send as an address."`
 	Pseudonym addressPseudonymCmd `cmd:"" help:"Print the name of an address in the mail log."`
 }
@@ -125,7 +125,7 @@ type addressForwardCmd struct {
 	configFlag
 	jsonFlag
 	Address string   `arg:"" help:"An address of an account."`
-	Targets []string `arg:"" optional:"" help:"Addresses at other providers; they replace the current targets. Without any, show the current targets."`
+	Targets []string `arg:"" optional:"" help:"Addresses here or at other providers; they replace the current targets. Without any, show the current targets."`
 	Off     bool     `help:"Stop forwarding."`
 }
 

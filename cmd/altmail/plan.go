@@ -28,7 +28,7 @@ type planSetCmd struct {
 	Undelete      *config.Duration `help:"How long deleted mail stays recoverable, such as 7d; 0 is off." placeholder:"DURATION"`
 	ExpireTrash   *config.Duration `help:"Expunge messages after this long in Trash, such as 30d; 0 is never. Users can choose another time." placeholder:"DURATION"`
 	ExpireJunk    *config.Duration `help:"Expunge messages after this long in Junk, such as 30d; 0 is never. Users can choose another time." placeholder:"DURATION"`
-	Forwarding    *bool            `help:"Allow or stop forwarding to other providers." negatable:""`
+	Forwarding    *bool            `help:"Allow or stop the forwarding of addresses." negatable:""`
 	Redirects     *bool            `help:"Allow or stop redirect and notify in Sieve scripts." negatable:""`
 
 	Description   *string  `help:"What buyers read about the plan, such as its price; or none." placeholder:"TEXT"`

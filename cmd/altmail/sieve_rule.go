@@ -57,7 +57,7 @@ type sieveRuleAddCmd struct {
 	Move    string `help:"Move the message to this folder." placeholder:"FOLDER"`
 	Flag    bool   `help:"Flag the message."`
 	Read    bool   `help:"Mark the message as read."`
-	Forward string `help:"Forward a copy to this address at another provider." placeholder:"ADDRESS"`
+	Forward string `help:"Forward a copy to this address." placeholder:"ADDRESS"`
 }
 
 func (c *sieveRuleAddCmd) Run(e *env, a adminClient) error {

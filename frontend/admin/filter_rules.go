@@ -42,7 +42,7 @@ func (s *Server) ChangeFilterRules(ctx context.Context, r *adminpb.ChangeFilterR
 	}
 	switch add := r.GetAdd(); {
 	case add != nil:
-		_, err = userscript.AddRule(ctx, s.c.Commit, s.c.Lookup, a, userscript.Rule{
+		_, err = userscript.AddRule(ctx, s.c.Commit, a, userscript.Rule{
 			Field:   add.Field,
 			Text:    add.Text,
 			Folder:  add.Folder,

@@ -16,9 +16,10 @@ import (
 // MaxForwards bounds the targets of one address.
 const MaxForwards = 10
 
-// SetForward makes an address forward its mail to outside addresses; without targets
-// it stops. The account keeps a copy of every message. It also resumes forwarding that
-// failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName and ErrLimit.
+// SetForward makes an address forward its mail; without targets it stops. The account keeps a copy
+// of every message. The queue finds out at each delivery whether a target is local. SetForward also
+// resumes forwarding that failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName
+// and ErrLimit.
 func (w *Writer) SetForward(ctx context.Context, address string, targets []string) error {
 	return w.SetOwnForward(ctx, 0, address, targets)
 }
@@ -31,35 +32,35 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 	if len(targets) > MaxForwards {
 		return fmt.Errorf("%w: an address forwards to at most %d others", mailstore.ErrLimit, MaxForwards)
 	}
-	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
-		return err
-	}
-	clean := make([]string, len(targets))
-	for i, target := range targets {
-		local, domain, _ := address.Split(target)
-		shown, _, err := address.ParseParts(local, domain)
+	owner, err := w.changeAlias(ctx, id, addr, func(alias *lookup.Alias) error {
+		parsed, err := parseTargets(targets, alias.Forward)
 		if err != nil {
 			return err
 		}
-		served, err := w.cfg.Lookup.IsDeliveredHere(shown)
-		if err != nil {
-			return err
-		}
-		if served {
-			return fmt.Errorf("%w: %s is served here; forwarding is for other providers", mailstore.ErrBadName, domain)
-		}
-		clean[i] = shown
-	}
-	slices.Sort(clean)
-	clean = slices.Compact(clean)
-	owner, err := w.changeAlias(ctx, id, addr, func(alias *lookup.Alias) {
-		alias.Forward = clean
-		alias.ByOperator = id == 0 && len(clean) > 0
+		alias.Forward = parsed
+		alias.ByOperator = id == 0 && len(parsed) > 0
+		return nil
 	})
 	if err != nil {
 		return err
 	}
 	return w.setSending(ctx, owner, &commandpb.SetSending{ResumeForwarding: true})
+}
+
+// parseTargets returns the distinct targets of a forward, sorted. Those that are stored already
+// stay as they are, because an earlier version may have accepted what the strict parser refuses.
+func parseTargets(targets, stored []string) (parsed []string, err error) {
+	for _, target := range targets {
+		if !slices.Contains(stored, target) {
+			target, err = address.ParseTyped(target)
+			if err != nil {
+				return nil, err
+			}
+		}
+		parsed = append(parsed, target)
+	}
+	slices.Sort(parsed)
+	return slices.Compact(parsed), nil
 }
 
 // MaxSenders bounds the other accounts that may send as one address.
@@ -73,15 +74,16 @@ func (w *Writer) SetSenders(ctx context.Context, address string, senders []mails
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	_, err := w.changeAlias(ctx, 0, address, func(alias *lookup.Alias) {
+	_, err := w.changeAlias(ctx, 0, address, func(alias *lookup.Alias) error {
 		alias.Senders = slices.Compact(slices.Sorted(slices.Values(senders)))
+		return nil
 	})
 	return err
 }
 
 // changeAlias changes the Alias of an address, which belongs to id unless that is 0, and returns its account.
 func (w *Writer) changeAlias(
-	ctx context.Context, id mailstore.AccountID, addr string, change func(*lookup.Alias),
+	ctx context.Context, id mailstore.AccountID, addr string, change func(*lookup.Alias) error,
 ) (mailstore.AccountID, error) {
 	local, domain, _ := address.Split(addr)
 	t, err := w.cfg.Lookup.Route(ctx, local, domain)
@@ -98,7 +100,9 @@ func (w *Writer) changeAlias(
 			return mailstore.ErrNoAddress // it was removed meanwhile
 		}
 		alias := c.Aliases[key]
-		change(&alias)
+		if err := change(&alias); err != nil {
+			return err
+		}
 		added = w.listNewGrants(t.Address, c.Aliases[key], alias)
 		c.Aliases[key] = alias
 		return nil

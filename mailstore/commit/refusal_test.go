@@ -114,7 +114,6 @@ func (q *queueTest) forward(targets ...string) error {
 func TestForwardingEndsAfterRefusals(t *testing.T) {
 	const gone, good = "gone@example.net", "good@example.net"
 	q := newDayTest(t)
-	q.is(q.s.Commit.SetForward(ctx, "anna@example.org", []string{"bo@example.org"}), mailstore.ErrBadName)
 	// Failures for other reasons do not count, and a delivery starts the count again.
 	for range 10 {
 		q.is(q.forward(gone), nil)

@@ -36,7 +36,7 @@ type Alias struct {
 	// Published is set with Approved if the settings named the address at that time.
 	Published bool `json:"published,omitempty"`
 
-	Forward []string `json:"forward,omitempty"` // outside addresses that get a copy
+	Forward []string `json:"forward,omitempty"` // the addresses that get a copy
 	// ByOperator is set if the operator chose Forward, which the sending limits then ignore.
 	ByOperator bool                  `json:"by_operator,omitempty"`
 	Senders    []mailstore.AccountID `json:"senders,omitempty"` // other accounts that may send as it

@@ -36,8 +36,8 @@ func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error
 	return r.resolveRoute(key)
 }
 
-// FindForwards returns the account that gets an address's mail, and the outside addresses that it
-// forwards that mail to. It trusts this node's state, so it also answers without a majority.
+// FindForwards returns the account that gets an address's mail, and those targets of its forward
+// that are at other servers. It trusts this node's state, so it also answers without a majority.
 func (r *Reader) FindForwards(ctx context.Context, addr string) (Target, []string, error) {
 	local, domain, _ := address.Split(addr)
 	t, err := r.ResolveWithFallbacks(local, domain)
@@ -48,8 +48,21 @@ func (r *Reader) FindForwards(ctx context.Context, addr string) (Target, []strin
 	if err != nil {
 		return Target{}, nil, err
 	}
-	forwards, err := a.Forwards(t.Address)
-	return t, forwards, err
+	targets, err := a.Forwards(t.Address)
+	if err != nil {
+		return Target{}, nil, err
+	}
+	var outside []string
+	for _, target := range targets {
+		isHere, err := r.IsDeliveredHere(target)
+		if err != nil {
+			return Target{}, nil, err
+		}
+		if !isHere {
+			outside = append(outside, target)
+		}
+	}
+	return t, outside, nil
 }
 
 // ResolveWithFallbacks tries an address, then the address without its +tag, and then Fallback.

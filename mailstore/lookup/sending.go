@@ -90,7 +90,7 @@ func (a *Account) CountOwnTargets() (n int, err error) {
 	return n, nil
 }
 
-// Forwards returns the outside addresses that get a copy of the mail for one of the
+// Forwards returns the addresses that get a copy of the mail for one of the
 // account's addresses, from this node's state. The caller must not change them.
 func (a *Account) Forwards(address string) ([]string, error) {
 	r, err := a.ReadAlias(address)

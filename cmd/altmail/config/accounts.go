@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/timezone"
 )
 
@@ -57,7 +58,7 @@ func (a Accounts) check() error {
 		return errors.New("accounts.reservation: must be above 0s; use 1s to free addresses at once, or 36500d to keep them")
 	}
 	for _, domain := range a.AliasDomains {
-		if !IsDNSName(domain) {
+		if !address.IsHostName(domain) {
 			return fmt.Errorf("accounts.alias_domains: %q is not a domain in lower-case ASCII form, "+
 				"such as example.org", domain)
 		}

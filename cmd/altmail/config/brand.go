@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"altmail.se/altmail/frontend/message/brand"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // The bounds are in bytes. They let the name and a link fit into one line of a mail or a reply.
@@ -77,7 +78,7 @@ func isWebLink(s string) bool {
 	if err != nil || u.User != nil {
 		return false
 	}
-	return IsDNSName(strings.ToLower(u.Hostname())) || net.ParseIP(u.Hostname()) != nil
+	return address.IsHostName(strings.ToLower(u.Hostname())) || net.ParseIP(u.Hostname()) != nil
 }
 
 // mailLink matches a mailto URL whose address needs no percent-encoding (RFC 6068 section 2).
@@ -85,5 +86,5 @@ var mailLink = regexp.MustCompile(`^mailto:[A-Za-z0-9._+@-]+$`)
 
 // isMailLink reports whether s is a mailto URL with one address and nothing else.
 func isMailLink(s string) bool {
-	return len(s) <= maxLink && mailLink.MatchString(s) && IsAddress(strings.TrimPrefix(s, "mailto:"))
+	return len(s) <= maxLink && mailLink.MatchString(s) && isContact(strings.TrimPrefix(s, "mailto:"))
 }

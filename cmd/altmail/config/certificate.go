@@ -12,6 +12,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"altmail.se/altmail/cluster/host/condition"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // ListMissingNames returns the names that this node must serve from tls.cert_file and that leaf
@@ -26,7 +27,7 @@ func (c *Config) ListMissingNames(leaf *x509.Certificate) []string {
 	}
 	host := strings.ToLower(c.Host())
 	domain, err := publicsuffix.EffectiveTLDPlusOne(host)
-	if err != nil || !IsDNSName(host) {
+	if err != nil || !address.IsHostName(host) {
 		return nil // the host has no public name
 	}
 	if leaf.VerifyHostname(c.Provider.Host()) == nil {

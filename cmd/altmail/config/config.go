@@ -18,6 +18,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Config is the configuration of a node. It contains no secrets, only the paths of
@@ -542,7 +543,7 @@ func Sample(name, advertise string) ([]byte, error) {
 		return nil, err
 	}
 	// A host's short name is no use in EHLO or DNS.
-	if host, _, _ := net.SplitHostPort(advertise); IsDNSName(host) {
+	if host, _, _ := net.SplitHostPort(advertise); address.IsHostName(host) {
 		c.Hostname = host
 	}
 	return c.Encode(), nil

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
-	"regexp"
 	"strings"
+
+	"altmail.se/altmail/mailstore/address"
 )
 
 // Provider is the provider's identity in DNS, and towards users and their mail clients.
@@ -55,39 +56,42 @@ type Web struct {
 // program has such a port, because a web server may win it at boot and mail does not need it.
 func IsWebListener(key string) bool { return key == "web" || strings.HasPrefix(key, "web.") }
 
-var dnsName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+// ParseContact returns a typed address in the form for provider.contact. That is ASCII, because
+// certificate authorities and mail servers without SMTPUTF8 must take it.
+func ParseContact(text string) (string, error) {
+	contact, err := address.ParseTyped(text)
+	if err != nil || !address.IsASCII(contact) {
+		return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", text)
+	}
+	return contact, nil
+}
 
-// IsDNSName reports whether s is a host name of two or more labels, in lower-case ASCII.
-func IsDNSName(s string) bool { return len(s) <= 253 && dnsName.MatchString(s) }
-
-var localPart = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+(\\.[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+)*$")
-
-// IsAddress reports whether s is a plain mail address in ASCII.
-func IsAddress(s string) bool {
-	local, domain, _ := strings.Cut(s, "@")
-	return len(local) <= 64 && localPart.MatchString(local) && IsDNSName(strings.ToLower(domain))
+// isContact reports whether a text is a result of ParseContact, apart from its case.
+func isContact(text string) bool {
+	contact, err := ParseContact(text)
+	return err == nil && strings.EqualFold(contact, text) && address.IsASCII(text)
 }
 
 func (p Provider) check() error {
 	switch {
-	case p.Domain != "" && !IsDNSName(p.Domain):
+	case p.Domain != "" && !address.IsHostName(p.Domain):
 		return fmt.Errorf("provider.domain: %q is not a domain in lower-case ASCII form, such as example.net", p.Domain)
-	case p.MailHost != "" && !IsDNSName(p.MailHost):
+	case p.MailHost != "" && !address.IsHostName(p.MailHost):
 		return fmt.Errorf("provider.mail_host: %q is not a host name in lower-case ASCII form, "+
 			"such as mail.example.net", p.MailHost)
-	case p.Contact != "" && !IsAddress(p.Contact):
+	case p.Contact != "" && !isContact(p.Contact):
 		return fmt.Errorf("provider.contact: %q is not a mail address, such as you@example.org", p.Contact)
 	case p.MTASTS != "enforce" && p.MTASTS != "testing" && p.MTASTS != "none":
 		return fmt.Errorf("provider.mta_sts: %q is not one of enforce, testing, none", p.MTASTS)
 	}
 	for _, domain := range p.UncheckedDomains {
-		if !IsDNSName(domain) {
+		if !address.IsHostName(domain) {
 			return fmt.Errorf("provider.unchecked_domains: %q is not a domain in lower-case ASCII form, "+
 				"such as example.org", domain)
 		}
 	}
 	for _, host := range p.FormerHosts {
-		if !IsDNSName(host) {
+		if !address.IsHostName(host) {
 			return fmt.Errorf("provider.former_hosts: %q is not a host name in lower-case ASCII form, "+
 				"such as mail.example.net", host)
 		}
@@ -103,7 +107,7 @@ func (p Provider) checkExtraHosts() error {
 		return fmt.Errorf("provider.extra_hosts: at most %d names are allowed", maxExtraHosts)
 	}
 	for _, host := range p.ExtraHosts {
-		if !IsDNSName(host) {
+		if !address.IsHostName(host) {
 			return fmt.Errorf("provider.extra_hosts: %q is not a host name in lower-case ASCII form, "+
 				"such as imap.example.net", host)
 		}

@@ -35,7 +35,7 @@ func cleanName(name, example string) (string, error) {
 	clean, err := address.CleanDomain(name)
 	suffix, icann := publicsuffix.PublicSuffix(clean)
 	isPublicSuffix := icann && suffix == clean
-	if err != nil || !config.IsDNSName(clean) || isPublicSuffix {
+	if err != nil || !address.IsHostName(clean) || isPublicSuffix {
 		return "", fmt.Errorf("%.80q is not a full DNS name; type one such as %s", name, example)
 	}
 	return clean, nil
@@ -57,15 +57,6 @@ func (s *Setup) cleanHostname(name string) (string, error) {
 	return clean, nil
 }
 
-func cleanContact(addr string) (string, error) {
-	local, domain, _ := strings.Cut(addr, "@")
-	domain, err := address.CleanDomain(domain)
-	if err != nil || !config.IsAddress(local+"@"+domain) {
-		return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", addr)
-	}
-	return local + "@" + domain, nil
-}
-
 // cleanFlags checks the flags that were given, and brings them into one form.
 func (s *Setup) cleanFlags() (err error) {
 	flags := []struct {
@@ -74,7 +65,7 @@ func (s *Setup) cleanFlags() (err error) {
 		clean func(string) (string, error)
 	}{
 		{"domain", &s.Domain, cleanDomain},
-		{"contact", &s.Contact, cleanContact},
+		{"contact", &s.Contact, config.ParseContact},
 		{"mail-host", &s.MailHost, func(name string) (string, error) { return cleanName(name, "mail.example.net") }},
 		{"hostname", &s.Hostname, s.cleanHostname},
 	}
@@ -154,7 +145,7 @@ func (s *Setup) planProvider() (*config.Config, error) {
 		return nil, err
 	}
 	const question = "An address at another provider, to be told of problems"
-	if err := s.askFor(&s.Contact, "contact", question, "", cleanContact); err != nil {
+	if err := s.askFor(&s.Contact, "contact", question, "", config.ParseContact); err != nil {
 		return nil, err
 	}
 	if _, err := s.cleanHostname(s.cfg.Host()); err != nil {

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -89,13 +90,13 @@ func (u *User) RecoveryAddress() string { return u.record.Recovery.Address }
 // UnconfirmedAddress returns the address that was last asked to become the recovery address, or "".
 func (u *User) UnconfirmedAddress() string { return u.record.Recovery.Unconfirmed }
 
-// cleanRecoveryAddress returns the usual form of an address at another provider, or mailstore.ErrBadName.
-func (s *Service) cleanRecoveryAddress(ctx context.Context, text string) (string, error) {
+// checkRecoveryAddress returns mailstore.ErrBadName unless an address is at another provider.
+func (s *Service) checkRecoveryAddress(ctx context.Context, addr string) error {
 	hosts, err := s.Domains.ListProviderHosts()
 	if err != nil {
-		return "", err
+		return err
 	}
-	return s.Lookup.CleanOutsideAddress(ctx, text, hosts)
+	return s.Lookup.CheckOutsideAddress(ctx, addr, hosts)
 }
 
 // HasUselessRecoveryAddress reports whether the domain of the user's recovery address has come here
@@ -104,7 +105,7 @@ func (s *Service) HasUselessRecoveryAddress(ctx context.Context, u *User) (bool,
 	if u.RecoveryAddress() == "" {
 		return false, nil
 	}
-	_, err := s.cleanRecoveryAddress(ctx, u.RecoveryAddress())
+	err := s.checkRecoveryAddress(ctx, u.RecoveryAddress())
 	if errors.Is(err, mailstore.ErrBadName) {
 		return true, nil
 	}
@@ -151,21 +152,24 @@ func (s *Service) ProposeRecoveryAddress(ctx context.Context, u *User, text stri
 	if err := s.checkMayPropose(u); err != nil {
 		return err
 	}
-	// An address here may deliver into this very account, or get another holder.
-	address, err := s.cleanRecoveryAddress(ctx, text)
+	addr, err := address.ParseTyped(text)
 	if err != nil {
 		return err
 	}
+	// An address here may deliver into this very account, or get another holder.
+	if err := s.checkRecoveryAddress(ctx, addr); err != nil {
+		return err
+	}
 	propose := func(r *recovery) error {
-		if r.Unconfirmed != address {
+		if r.Unconfirmed != addr {
 			r.voidConfirmations()
 		}
-		r.Unconfirmed = address
+		r.Unconfirmed = addr
 		return nil
 	}
 	return s.mailLink(ctx, u, ToConfirm, propose, func(url string) error {
 		text := fmt.Sprintf(confirmText, u.Login.Address, url)
-		return s.Notifier.MailOutside(ctx, u.Account, address, "Confirm your recovery address", text)
+		return s.Notifier.MailOutside(ctx, u.Account, addr, "Confirm your recovery address", text)
 	})
 }
 
@@ -238,13 +242,16 @@ If that was you, open this link within a day. It works once:
 Otherwise there is nothing to do. Your password still works.
 `
 
-// MailResetLink sends a link of ToReset if address is the recovery address of the account with a login
+// MailResetLink sends a link of ToReset if text is the recovery address of the account with a login
 // name. Otherwise it does nothing, and also returns nil. Earlier links stay valid, so whoever uses
 // up the limit has sent the user a link. The caller throttles the attempts.
-func (s *Service) MailResetLink(ctx context.Context, name, address string) error {
-	// This also refuses an address whose domain has come here since, perhaps with another owner.
-	address, err := s.cleanRecoveryAddress(ctx, address)
+func (s *Service) MailResetLink(ctx context.Context, name, text string) error {
+	addr, _, err := address.Parse(text) // it names a stored address
 	if err != nil {
+		return mailstore.NewNameError(text, err)
+	}
+	// This also refuses an address whose domain has come here since, perhaps with another owner.
+	if err := s.checkRecoveryAddress(ctx, addr); err != nil {
 		return err
 	}
 	l, status := s.Lookup.Login(ctx, name)
@@ -259,7 +266,7 @@ func (s *Service) MailResetLink(ctx context.Context, name, address string) error
 		return err
 	}
 	to := u.RecoveryAddress()
-	if !isSame([]byte(strings.ToLower(to)), []byte(strings.ToLower(address))) {
+	if !isSame([]byte(strings.ToLower(to)), []byte(strings.ToLower(addr))) {
 		return nil
 	}
 	// A client that hangs up must not use up the limit without sending a mail.

@@ -195,7 +195,11 @@ func (n *NewAccount) findRequester() requester {
 func (s *Accounts) createAccount(
 	ctx context.Context, a commit.AddAccount, by requester,
 ) (id mailstore.AccountID, notes []string, err error) {
-	notes, err = s.Addresses.checkRequest(ctx, addressRequest{by: by, address: a.Address})
+	notes, err = s.Addresses.checkRequest(ctx, addressRequest{
+		by:         by,
+		address:    a.Address,
+		isReceived: by == asImport || a.Verifier != "",
+	})
 	if err != nil {
 		return 0, nil, err
 	}

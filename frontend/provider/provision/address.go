@@ -157,7 +157,7 @@ func (s *Addresses) ReleaseReservation(ctx context.Context, address string) (res
 	return wasGroup || reservation.Account != 0, s.Commit.ReleaseReservation(ctx, address)
 }
 
-// checkAddress checks the form of a new address.
+// checkAddress checks the form of an address that may exist already. checkRequest is stricter with a new one.
 func checkAddress(addr string) error {
 	local, domain, ok := address.Split(addr)
 	if !ok {
@@ -277,20 +277,6 @@ func (s *Addresses) withDomain(
 	return []string{created, s.Domains.DescribePostmaster(name), domain.DescribeRecords(name)}, nil
 }
 
-// checkTargets checks the form of the addresses to which mail is to be forwarded.
-func checkTargets(targets []string) error {
-	for _, target := range targets {
-		local, domain, ok := address.Split(target)
-		if !ok {
-			return mailstore.NewError(mailstore.ErrBadName, "%q is not a whole address, like anna@example.net", target)
-		}
-		if _, _, err := address.ParseParts(local, domain); err != nil {
-			return mailstore.NewNameError(target, err)
-		}
-	}
-	return nil
-}
-
 // checkForwarding returns an error for the operator if an account's plan or step forbids forwarding.
 func (s *Addresses) checkForwarding(ctx context.Context, id mailstore.AccountID) error {
 	a, err := s.Lookup.Open(ctx, id)
@@ -363,9 +349,6 @@ func (s *Addresses) ReadForward(ctx context.Context, address string) (Forward, e
 func (s *Addresses) SetForward(ctx context.Context, address string, targets []string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if err := checkTargets(targets); err != nil {
-		return err
-	}
 	object := address + " off"
 	if len(targets) > 0 {
 		object = address + " to " + strings.Join(targets, " ")

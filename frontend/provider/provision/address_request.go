@@ -39,6 +39,9 @@ type addressRequest struct {
 	by      requester
 	address string             // valid, and as the requester wrote it
 	account lookup.AccountInfo // zero for a new account
+	// isReceived is set for the address of an account that moves in from another server. Its
+	// correspondents know it, so it need not pass as a typed one.
+	isReceived bool
 }
 
 // objection is a reason to keep an address from a requester.
@@ -85,6 +88,9 @@ const unavailable = "this address is not available"
 // Apply decides again whether the address is free and, unless the requester is the operator,
 // whether its domain has a look-alike.
 func (s *Addresses) checkRequest(ctx context.Context, c addressRequest) (notes []string, err error) {
+	if err := c.checkSyntax(); err != nil {
+		return nil, err
+	}
 	hidden, err := s.Directory.isHidden(ctx, c.address)
 	if err != nil {
 		return nil, err
@@ -130,6 +136,19 @@ func (s *Addresses) checkRequest(ctx context.Context, c addressRequest) (notes [
 		s.Log.Info("refused an address to an API token", "rule", first.name)
 	}
 	return nil, mailstore.NewError(first.kind, unavailable)
+}
+
+// checkSyntax applies the strict parser's rule to the local part. The domain is one of the cluster's,
+// which need not be a name of the Internet.
+func (c addressRequest) checkSyntax() error {
+	local, _, _ := address.Split(c.address)
+	if c.isReceived || address.IsPlainLocalPart(local) {
+		return nil
+	}
+	if !c.by.isOperator() {
+		return errUnusualName
+	}
+	return mailstore.NewNameError(c.address, errors.New("the part before the @ would need quotes, or has an invisible character"))
 }
 
 // listObjections returns all that speaks against a request.

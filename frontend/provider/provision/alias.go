@@ -299,12 +299,5 @@ func (s *Addresses) SetOwnForward(ctx context.Context, id mailstore.AccountID, a
 	case len(targets) > commit.MaxForwards:
 		return mailstore.NewError(mailstore.ErrLimit, "an address forwards to at most %d others", commit.MaxForwards)
 	}
-	if err := checkTargets(targets); err != nil {
-		return err
-	}
-	err = s.Commit.SetOwnForward(ctx, id, stored, targets)
-	if errors.Is(err, mailstore.ErrBadName) {
-		return mailstore.NewError(err, "mail can be forwarded only to addresses at other providers")
-	}
-	return err
+	return s.Commit.SetOwnForward(ctx, id, stored, targets)
 }

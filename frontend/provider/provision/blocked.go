@@ -18,7 +18,8 @@ const MaxBlocked = 500
 const notInLocalPart = "@,;:<>*"
 
 // parseSender returns the entry of lookup.Preferences.Blocked for an address or a domain. It also
-// takes "Name <address>", "@domain" and "*@domain".
+// takes "Name <address>", "@domain" and "*@domain". The entry names a sender whose mail was received, so
+// it passes the lenient parser: a malformed address must be no way around a block.
 func parseSender(text string) (string, error) {
 	text = strings.TrimSpace(text)
 	if parsed, err := mail.ParseAddress(text); err == nil {

@@ -81,8 +81,8 @@ func (s Rules) ExplainObstacle(i int, allowed lookup.Allowance) string {
 
 // AddRule appends a rule unless it is there, creates its folder, and returns its index. The first
 // rule turns the rules on. A later one does not, because the others may be a thief's.
-func AddRule(ctx context.Context, w *commit.Writer, r *lookup.Reader, a *lookup.Account, rule Rule) (int, error) {
-	rule, err := cleanRule(r, a, rule)
+func AddRule(ctx context.Context, w *commit.Writer, a *lookup.Account, rule Rule) (int, error) {
+	rule, err := cleanRule(a, rule)
 	if err != nil {
 		return 0, err
 	}
@@ -104,7 +104,7 @@ func AddRule(ctx context.Context, w *commit.Writer, r *lookup.Reader, a *lookup.
 }
 
 // cleanRule checks a new rule, and gives its text, its folder and its target their usual forms.
-func cleanRule(r *lookup.Reader, a *lookup.Account, rule Rule) (_ Rule, err error) {
+func cleanRule(a *lookup.Account, rule Rule) (_ Rule, err error) {
 	if err := rule.checkFields(); err != nil {
 		return Rule{}, err
 	}
@@ -137,13 +137,6 @@ func cleanRule(r *lookup.Reader, a *lookup.Account, rule Rule) (_ Rule, err erro
 	rule.Forward, err = address.ParseTyped(rule.Forward)
 	if err != nil {
 		return Rule{}, err
-	}
-	isHere, err := r.IsDeliveredHere(rule.Forward)
-	if err != nil {
-		return Rule{}, err
-	}
-	if isHere {
-		return Rule{}, mailstore.NewError(mailstore.ErrBadName, "mail can be forwarded only to an address at another provider")
 	}
 	return rule, nil
 }

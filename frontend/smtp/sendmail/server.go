@@ -254,13 +254,10 @@ func (g origin) resolveRecipients(list []mail.Address) (to []mailstore.Addressee
 }
 
 // isValidAddress reports whether an address can be sent as it is, without quotes.
-func isValidAddress(address string) bool {
+func isValidAddress(addr string) bool {
 	const maxAddress = 254 // RFC 5321 section 4.5.3.1.3
-	parsed, err := mail.ParseAddress(address)
-	if err != nil {
-		return false
-	}
-	return parsed.Address == address && len(address) <= maxAddress && isPlain(address)
+	local, _, _ := address.Split(addr)
+	return address.IsPlainLocalPart(local) && len(addr) <= maxAddress && isPlain(addr)
 }
 
 // isUnknown reports whether the cluster certainly lacks an address of its own domains. The queue

@@ -16,7 +16,6 @@ import (
 	"altmail.se/altmail/frontend/provider/provision"
 	"altmail.se/altmail/frontend/sieve/userscript"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -135,11 +134,6 @@ func saveForward(q *request) error {
 	targets := strings.FieldsFunc(q.readField("targets"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 	if len(targets) == 0 {
 		return mailstore.NewError(errInput, "name an address to forward to")
-	}
-	for _, target := range targets {
-		if _, err := address.ParseTyped(target); err != nil {
-			return err
-		}
 	}
 	addr := q.readField("address")
 	if err := q.Provision.Addresses.SetOwnForward(q.ctx, q.User.Account.ID(), addr, targets); err != nil {

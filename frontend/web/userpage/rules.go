@@ -66,7 +66,7 @@ func addRule(q *request) error {
 		Read:    q.r.PostForm.Has("read"),
 		Forward: q.readField("forward"),
 	}
-	i, err := userscript.AddRule(q.ctx, q.Provision.Commit, q.Provision.Lookup, q.User.Account, rule)
+	i, err := userscript.AddRule(q.ctx, q.Provision.Commit, q.User.Account, rule)
 	if err != nil {
 		return err
 	}

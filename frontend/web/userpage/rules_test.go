@@ -110,14 +110,14 @@ func TestRulesKeepOwnScripts(t *testing.T) {
 func TestRulesForwardLikeAddresses(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	b.addRule("subject", "x", "forward", bo).want(422, "another provider")
 	b.addRule("subject", "x", "forward", "bo@gmail").want(422, "whole address")
-	for i := range 10 {
+	b.addRule("subject", "x", "forward", bo).want(200, "is added")
+	for i := range 9 {
 		b.addRule("subject", fmt.Sprint(i), "forward", fmt.Sprint(i, "@example.net")).want(200, "is added")
 	}
 	b.addRule("subject", "x", "forward", "x@example.net").want(422, "at most 10")
 	s.wantActions("Subject: 123456789", "store INBOX redirect 1@example.net")
-	b.get("access").want(200, "9@example.net")
+	b.get("access").want(200, "8@example.net")
 	if n := len(s.readInbox()); n != 10 {
 		t.Errorf("%d targets were announced", n)
 	}
@@ -200,7 +200,7 @@ func TestSimultaneousRulesAreAllKept(t *testing.T) {
 	for i := range count {
 		changes.Go(func() {
 			rule := userscript.Rule{Field: "subject", Text: fmt.Sprint(i), Folder: fmt.Sprint(i)}
-			if _, err := userscript.AddRule(t.Context(), s.Commit, s.Lookup, a, rule); err != nil {
+			if _, err := userscript.AddRule(t.Context(), s.Commit, a, rule); err != nil {
 				t.Error(err)
 			}
 		})

@@ -107,6 +107,12 @@ func parseRequest(set map[string]string, unset []string) (*request, error) {
 		if err := q.parsed.Set(s, text); err != nil {
 			return nil, err
 		}
+		if p := &q.parsed.Provider; key == "provider.contact" && p.Contact != "" {
+			p.Contact, err = config.ParseContact(p.Contact)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", key, err)
+			}
+		}
 		q.values[key] = q.parsed.Get(s)
 		q.audited = append(q.audited, key+"="+config.FormatPlain(describeValue(s, q.values[key])))
 	}
@@ -121,7 +127,7 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 		return nil, invalidArgument(err)
 	}
 	contact := q.parsed.Provider.Contact
-	if config.IsAddress(contact) && m.isUnknown(ctx, contact) {
+	if contact != "" && m.isUnknown(ctx, contact) {
 		return nil, invalidArgument(fmt.Errorf("provider.contact: %s does not exist; type an address at another provider, or first run altmail account add %[1]s", contact))
 	}
 	if err := m.checkPlan(ctx, q.parsed.Accounts.DefaultPlan); err != nil {
