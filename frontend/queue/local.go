@@ -10,7 +10,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -87,10 +86,6 @@ func appendMessage(ctx context.Context, e *lookup.Entry, b []byte) ([]byte, erro
 	return b, errors.Join(err, body.Close())
 }
 
-// Siblings lists the recipients of an entry by their state, so that a group address can leave out the
-// members who get the message by another address.
-type Siblings struct{ Delivered, Pending []string }
-
 // sendLocal delivers an entry within the cluster. The operation ids derive from the entry,
 // so an attempt that repeats a lost one stores nothing twice.
 func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
@@ -105,22 +100,10 @@ func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
 		a.r.afterError(a.key, err)
 		return a.passOn(failure)
 	}
-	var siblings Siblings
-	for i, to := range e.To {
-		switch e.Status[i] {
-		case mailstore.Delivered:
-			siblings.Delivered = append(siblings.Delivered, to.Address)
-		case mailstore.Pending:
-			siblings.Pending = append(siblings.Pending, to.Address)
-		}
-	}
 	o := smtpclient.Outcome{Results: make([]smtpclient.Result, len(a.pending))}
 	for k, i := range a.pending {
 		op := sha256.Sum256(append(e.ID[:], byte(i)))
-		o.Results[k] = a.r.config().Local(cluster.OpID(op[:16]), e.From, e.To[i].Address, raw, siblings)
-		if o.Results[k].Status == smtpclient.Delivered {
-			siblings.Delivered = append(siblings.Delivered, e.To[i].Address)
-		}
+		o.Results[k] = a.r.config().Local(cluster.OpID(op[:16]), e.From, e.To[i].Address, raw)
 	}
 	return o
 }

@@ -30,7 +30,7 @@ func TestNewLocalDomain(t *testing.T) {
 		var stored atomic.Int32
 		w.start(1, accepting, func(c *Config) {
 			c.ReplyTimeout = time.Minute
-			c.Local = func(cluster.OpID, string, string, []byte, Siblings) smtpclient.Result {
+			c.Local = func(cluster.OpID, string, string, []byte) smtpclient.Result {
 				stored.Add(1)
 				return smtpclient.Result{Status: smtpclient.Delivered, Code: "2.0.0"}
 			}
@@ -65,7 +65,7 @@ func TestEntryFollowsLocation(t *testing.T) {
 				return nil
 			}))
 			w.start(1, c.peer, func(c *Config) {
-				c.Local = func(_ cluster.OpID, _, to string, _ []byte, _ Siblings) smtpclient.Result {
+				c.Local = func(_ cluster.OpID, _, to string, _ []byte) smtpclient.Result {
 					w.mu.Lock()
 					defer w.mu.Unlock()
 					w.delivered = append(w.delivered, "local "+to)

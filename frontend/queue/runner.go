@@ -60,7 +60,7 @@ type Config struct {
 
 	// Local delivers an entry to one recipient in a domain of this cluster, once for each
 	// op. Sieve scripts create such entries.
-	Local func(op cluster.OpID, from, to string, raw []byte, siblings Siblings) smtpclient.Result
+	Local func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result
 
 	Log     *slog.Logger
 	MailLog *maillog.Log

@@ -257,7 +257,7 @@ func (r *run) isComputed(n *node, address string) bool {
 func (r *run) redirect(n *node) {
 	d := Redirect{To: mustAddress(r.line, r.expandArgument(&n.args[0]))}
 	d.Computed = r.isComputed(n, d.To)
-	if r.Junk || r.NoRedirect || (r.IsReached != nil && r.IsReached(d.To)) {
+	if r.Junk || r.NoRedirect {
 		r.out.Declined = true
 		return
 	}

@@ -81,8 +81,6 @@ type Input struct {
 	// all mail to the envelope sender. A redirect that is off is declined: it does not cancel
 	// the implicit keep, and the message is kept despite discard and other redirects.
 	Junk, NoRedirect, NoReply bool
-	// IsReached may be nil. It reports whether an address gets the message anyway. A redirect to it is declined.
-	IsReached func(address string) bool
 	// Declined makes the run begin as if a redirect had been declined.
 	Declined bool
 	// Fingerprint may be nil. It identifies a message without Message-ID, or returns "".

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -19,6 +20,9 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 	m.Arrival.Author = tx.author
 	s.markBlocked(tx, m, id)
 	s.prepareForwarding(tx, m)
+	if tx.mayArriveTwice() {
+		tx.digest = delivery.Digest(m)
+	}
 	to, named, which := tx.groupRecipients(now)
 	for n := range to {
 		s.completeDelivery(tx, m, id, &to[n], named[n])
@@ -60,6 +64,25 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 	s.srv.stats.messages.Add(1)
 	s.srv.stats.octets.Add(uint64(len(m.Raw)))
 	return errs
+}
+
+// mayArriveTwice reports whether the queue may also bring the message to one of the recipients. Other
+// messages are spared the cost of remembering them. The redirects of a single recipient are left
+// to its filter, which knows them.
+func (tx *transaction) mayArriveTwice() bool {
+	if tx.isFromQueue || tx.hasQueuedCopy() {
+		return true
+	}
+	return len(tx.to) > 1 && slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.mayRedirect() })
+}
+
+// mayRedirect reports false if a recipient certainly has no active script.
+func (r *rcpt) mayRedirect() bool {
+	if r.owner == nil {
+		return false
+	}
+	_, src, _, err := r.owner.ActiveScript()
+	return src != nil || err != nil // the filter reads it again, and reports the error
 }
 
 // prepareForwarding sets tx.forward if this server can send mail on.

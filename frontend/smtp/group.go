@@ -5,13 +5,10 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"strings"
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -22,7 +19,6 @@ var errWouldRepeat = newReply(451, 4, 2, 1, "a deferred recipient must get this 
 
 // Members is the result of Directory.Route for a group address.
 type Members struct {
-	address string      // of the group
 	able    []Recipient // at least one
 	skipped []skippedMember
 }
@@ -41,7 +37,7 @@ func (d *storeDirectory) routeGroup(ctx context.Context, g lookup.GroupAddress, 
 	if err != nil {
 		return Recipient{}, err
 	}
-	members := &Members{address: g.Address}
+	members := &Members{}
 	refusal := mailstore.ErrNoAddress
 	for _, t := range targets {
 		r, err := d.routeMember(ctx, t, size)
@@ -137,22 +133,9 @@ func (s *session) addMembers(ctx context.Context, tx *transaction, group *rcpt) 
 		}
 	}
 	tx.to = append(tx.to, added...)
-	tx.groups = append(tx.groups, foldAddress(members.address), foldAddress(group.address))
 	tx.continued += len(added) - 1
 	tx.skipped = append(tx.skipped, members.skipped...)
 	return nil
-}
-
-// isReachedGroup reports whether an address is that of a group among the recipients. A copy to it would
-// give all members the message twice.
-func (tx *transaction) isReachedGroup(address string) bool {
-	return slices.Contains(tx.groups, foldAddress(address))
-}
-
-// foldAddress returns an address in lower case and without its subaddress.
-func foldAddress(addr string) string {
-	local, _, _ := address.Split(addr)
-	return address.CutSubaddress(strings.ToLower(local)) + "@" + address.FindDomain(addr)
 }
 
 // admitMember prepares a member like the recipient of its main address. Every error is temporary.
@@ -211,38 +194,6 @@ func countMemberships(named []*rcpt) (count int) {
 		}
 	}
 	return count
-}
-
-// dropReachedMembers removes the members that another recipient of a queued message leads to: their
-// own address, or a group that has the message already.
-func (tx *transaction) dropReachedMembers(siblings queue.Siblings) error {
-	if !tx.to[0].isMember {
-		return nil
-	}
-	store := tx.cfg.Outbound.Lookup
-	var reached []mailstore.AccountID
-	for _, addr := range slices.Concat(siblings.Delivered, siblings.Pending) {
-		isHere, err := store.IsDeliveredHere(addr)
-		if err != nil {
-			return err
-		}
-		if !isHere {
-			continue
-		}
-		local, domain, _ := address.Split(addr)
-		t, err := store.ResolveWithFallbacks(local, domain)
-		found, isGroup := errors.AsType[*lookup.GroupError](err)
-		switch {
-		case isGroup && slices.Contains(siblings.Delivered, addr):
-			reached = append(reached, found.Group.Members...)
-		case err == nil:
-			reached = append(reached, t.Account)
-		case !errors.Is(err, mailstore.ErrNoAddress):
-			return err
-		}
-	}
-	tx.to = slices.DeleteFunc(tx.to, func(r rcpt) bool { return slices.Contains(reached, r.Account) })
-	return nil
 }
 
 // reportSkipped records in the mail log and the trace which members have not got a stored message.

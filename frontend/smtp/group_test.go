@@ -9,8 +9,6 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/frontend/queue"
-	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -144,23 +142,12 @@ func TestDeferredGroupCausesNoDuplicate(t *testing.T) {
 }
 
 func TestQueuedMessageReachesMembersOnce(t *testing.T) {
-	p := newGroupProvider(t)
-	var config Config
-	p.change = func(c *Config) { config = *c }
-	p.connect(LMTP)
-	server, _ := start(t, nil, LMTP, func(c *Config) { *c = config })
-	siblings := queue.Siblings{Pending: []string{"team@here.example", "postmaster@here.example", "bo@here.example"}}
-	for _, to := range siblings.Pending {
-		op := commit.NewOp()
-		for range 2 { // the result of the first attempt is lost
-			if r := server.Inject(op, "", to, []byte("Subject: x\r\n\r\n"), siblings); r.Status != smtpclient.Delivered {
-				t.Fatalf("%s: %+v", to, r)
-			}
-		}
-		siblings.Delivered = append(siblings.Delivered, to)
+	h := newHousehold(t)
+	h.setGroup("postmaster@here.example", h.anna, h.bo)
+	for _, to := range []string{"team@here.example", "postmaster@here.example", "bo@here.example"} {
+		h.sendCopy("", to, "Subject: x\r\n\r\n")
 	}
-	p.inbox(p.anna, 1)
-	p.inbox(p.bo, 1)
+	h.wantInboxes("1110")
 }
 
 func TestFrozenMemberReachesOnlyThePostmasters(t *testing.T) {
@@ -186,19 +173,4 @@ func TestExpansionIsBounded(t *testing.T) {
 	p.setGroup("team@here.example", members...)
 	const rcpt = "\nC: RCPT TO:<team@here.example>\nS: "
 	p.connect(LMTP).talk("C: MAIL FROM:<>\nS: 250" + strings.Repeat(rcpt+"250", maxExpanded/9) + rcpt + "452 4.5.3")
-}
-
-func TestMemberDoesNotSendBackToTheGroup(t *testing.T) {
-	p := newGroupProvider(t)
-	p.locate(lookup.Elsewhere) // which allows the forward
-	testkit.NoError(t, p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"team@here.example"}))
-	p.locate(lookup.Here)
-	p.filter(`redirect "Team+x@here.example";`)
-	p.sendToTeam(MX)
-	p.queue(0)
-	p.inbox(p.anna, 1)
-	p.inbox(p.bo, 1)
-
-	p.connect(MX).talk(dialogue("<x@far.example>", joinRecipients("anna", "bo"), "From: x@far.example", "250"))
-	p.queue(2)
 }

@@ -3,6 +3,7 @@ package smtp
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"log/slog"
 	"slices"
@@ -139,7 +140,7 @@ func (s *session) routeReturned(ctx context.Context, tx *transaction, r *rcpt, a
 	return err
 }
 
-// readForwards finds the outside targets of a local recipient, and what their copies need.
+// readForwards finds the targets of a local recipient, and what their copies need.
 func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
 	r.forwards, err = r.owner.Forwards(r.Address)
 	if err != nil {
@@ -168,8 +169,9 @@ func (r *rcpt) readForwards(ctx context.Context, tx *transaction) (err error) {
 	return err
 }
 
-// hasRemoteCopy reports whether the message or a copy of it goes to another provider.
-func (tx *transaction) hasRemoteCopy() bool {
+// hasQueuedCopy reports whether the message or a forwarded copy goes through the queue. Only the queue
+// decides whether that leaves the cluster.
+func (tx *transaction) hasQueuedCopy() bool {
 	return slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside || (len(r.forwards) > 0 && r.junk == "") })
 }
 
@@ -231,10 +233,6 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 			continue // the receiver would blame this cluster for the junk
 		}
 		for _, target := range r.forwards {
-			if tx.isReachedGroup(target) {
-				r.notForwarded = "the group has the message already"
-				continue
-			}
 			if r.byOperator {
 				exempt = append(exempt, address.WithCleanDomain(quoteAddress(target)))
 			}
@@ -265,6 +263,9 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		cfg.Log.Error("smtp: could not rewrite the author of a forwarded message", "id", id, "err", err)
 	}
 	out := cfg.Outbound.Runner.Outgoing(first.Account, e)
+	// The message may reach the address by several ways.
+	op := sha256.Sum256([]byte("forward " + tx.digest + " " + first.Address))
+	out.Op = cluster.OpID(op[:16])
 	out.Exempt = exempt
 	out.Targets = first.ownTargets
 	return out

@@ -74,8 +74,8 @@ func (p *provider) connect(role Role) *client {
 	return c
 }
 
-// queue returns the entries and their bytes.
-func (p *provider) queue(want int) (entries []*lookup.Entry, texts []string) {
+// listQueue returns the entries and their bytes.
+func (p *provider) listQueue() (entries []*lookup.Entry, texts []string) {
 	p.Helper()
 	testkit.NoError(p, p.s.Lookup.Queue(context.Background(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
 		b, err := e.Open(context.Background())
@@ -84,6 +84,13 @@ func (p *provider) queue(want int) (entries []*lookup.Entry, texts []string) {
 		entries, texts = append(entries, e), append(texts, string(text))
 		return errors.Join(err, b.Close())
 	}))
+	return entries, texts
+}
+
+// queue is listQueue for an expected number of entries.
+func (p *provider) queue(want int) (entries []*lookup.Entry, texts []string) {
+	p.Helper()
+	entries, texts = p.listQueue()
 	if len(entries) != want {
 		p.Fatalf("%d queue entries, want %d", len(entries), want)
 	}

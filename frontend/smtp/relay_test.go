@@ -148,7 +148,7 @@ func TestAddressThatMayExistElsewhereIsDeferred(t *testing.T) {
 	d.change = func(c *Config) { config = *c }
 	d.connect(LMTP)
 	server, _ := start(t, nil, LMTP, func(c *Config) { *c = config })
-	r := server.Inject(commit.NewOp(), "", "olle@here.example", []byte("Subject: x\r\n\r\n"), queue.Siblings{})
+	r := server.Inject(commit.NewOp(), "", "olle@here.example", []byte("Subject: x\r\n\r\n"))
 	if r.Code != "4.4.4" {
 		t.Errorf("queued mail: %+v", r)
 	}

@@ -56,12 +56,14 @@ type transaction struct {
 	// For group addresses.
 	continued int // the recipients that have continues set
 	skipped   []skippedMember
-	groups    []string                     // the group addresses among the recipients, from foldAddress
 	postponed map[mailstore.AccountID]bool // the accounts of deferred RCPTs; true if one named a group
 
 	marked   bool // unauthenticated, with a local From
 	impostor bool // its author may be forged, so it is not sent on
 	hops     int  // Received fields
+
+	isFromQueue bool   // see Server.Inject
+	digest      string // see delivery.Message
 
 	auth        mailauth.Result // zero unless the message was checked
 	quarantined bool            // stored as junk
@@ -100,7 +102,7 @@ type rcpt struct {
 	notify     []string     // NOTIFY
 	owner      *lookup.Account
 	loopMark   string
-	forwards   []string      // outside addresses that get a copy
+	forwards   []string      // the addresses that get a copy
 	byOperator bool          // the operator chose forwards
 	ownTargets int           // of all the account's addresses
 	prepaid    time.Duration // for the account's script

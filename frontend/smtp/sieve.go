@@ -11,7 +11,7 @@ import (
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/message/ingest"
-	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/queue/refusal"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/smtp/junk"
@@ -29,7 +29,7 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 	if cfg.Sieve == nil || len(to) == 0 {
 		return nil
 	}
-	leaves := tx.hasRemoteCopy()
+	leaves := tx.hasQueuedCopy()
 	shared := &delivery.Message{
 		Message:         m,
 		ID:              id,
@@ -41,7 +41,7 @@ func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, t
 		Unsigned:        cfg.Role == Submission && !leaves,
 		Forged:          isForgedSender(&tx.auth),
 		Impostor:        tx.impostor,
-		IsReached:       tx.isReachedGroup,
+		Digest:          tx.digest,
 		PrepareRedirect: tx.forward.Prepare,
 	}
 	filters := make([]delivery.Filter, len(to))
@@ -103,10 +103,10 @@ func isForgedSender(r *mailauth.Result) bool {
 
 // Inject delivers a queued message to a local address as if it had arrived at this server,
 // which must have the role LMTP. It is queue.Config.Local.
-func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte, siblings queue.Siblings) smtpclient.Result {
+func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 	ses := &session{srv: s, link: &link{srv: s}}
-	tx := &transaction{cfg: s.config(), from: from, utf8: true, size: int64(len(raw))}
-	r := deliverReply(ses.deliverQueued(op, tx, to, raw, siblings))
+	tx := &transaction{cfg: s.config(), from: from, utf8: true, size: int64(len(raw)), isFromQueue: true}
+	r := deliverReply(ses.deliverQueued(op, tx, to, raw))
 	if r == nil {
 		return smtpclient.Result{Status: smtpclient.Delivered, Code: "2.0.0", Reply: "stored as " + queueID(op)}
 	}
@@ -117,17 +117,17 @@ func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte, siblings q
 	if r.Code/100 == 5 {
 		result.Status = smtpclient.Failed
 	}
+	if r == errUnknown || r == errClosed { // it counts as it would at another server
+		result.Cause = refusal.UnknownRecipient
+	}
 	return result
 }
 
 // deliverQueued routes and stores the message of Inject.
-func (s *session) deliverQueued(op cluster.OpID, tx *transaction, to string, raw []byte, siblings queue.Siblings) error {
+func (s *session) deliverQueued(op cluster.OpID, tx *transaction, to string, raw []byte) error {
 	if err := s.addRecipient(tx, to, &gosmtp.RcptOptions{}); err != nil {
 		tx.keepFields(&commit.Message{Raw: raw, MessageID: trace.FindMessageID(raw)})
 		s.traceRefusal(tx, "", to, err)
-		return err
-	}
-	if err := tx.dropReachedMembers(siblings); err != nil || len(tx.to) == 0 {
 		return err
 	}
 	// The scripts of a cycle of redirects stop at their own loop marks.

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster/testkit"
-	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
@@ -63,7 +62,7 @@ func TestDeferredOnEveryPath(t *testing.T) {
 		}
 	}
 	server, _ := start(p, nil, LMTP, func(c *Config) { *c = cfg })
-	if r := server.Inject(commit.NewOp(), "", "bo@here.example", []byte("Subject: x\r\n\r\n"), queue.Siblings{}); r.Code != "4.2.1" || r.Status == smtpclient.Failed {
+	if r := server.Inject(commit.NewOp(), "", "bo@here.example", []byte("Subject: x\r\n\r\n")); r.Code != "4.2.1" || r.Status == smtpclient.Failed {
 		t.Errorf("a redirect gets %+v", r)
 	}
 }

@@ -66,7 +66,7 @@ func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit
 		return nil, answer
 	}
 	raw = t.prepend(start, head.Bytes())
-	if s.srv.config().Role == Submission && tx.hasRemoteCopy() {
+	if s.srv.config().Role == Submission && tx.hasQueuedCopy() {
 		raw, answer = s.signMessage(tx, raw, id)
 		if answer != nil {
 			return nil, answer

@@ -43,6 +43,10 @@ type Outcome struct {
 	Checks  []Check
 	Copies  []Copy
 	Effects []Effect
+	// IsStored is set if the account has the message already, so that an Outcome without Copies loses nothing.
+	IsStored bool
+	// IsForwarded is set if the message has been forwarded already. Recipient.Forward is then left out.
+	IsForwarded bool
 }
 
 // Mark is a key in the account's memory; see lookup.Account.Remembered.
@@ -141,7 +145,7 @@ func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 		f.reportUnapplied(cluster.ErrTooLarge)
 		return nil
 	}
-	f.redirects = len(o.Copies) == 0 && slices.ContainsFunc(o.Effects, isRedirect)
+	f.redirects = len(o.Copies) == 0 && slices.ContainsFunc(o.Effects, Effect.IsRedirect)
 	it.to.Filtered = filtered
 	it.size = size
 	it.extra = f.bodies
@@ -160,7 +164,8 @@ func (f *FilterRun) reportUnapplied(err error) {
 
 func (f *FilterRun) plainCopy() []Copy { return []Copy{{Mailbox: f.r.Mailbox}} }
 
-func isRedirect(e Effect) bool { return e.Send != nil && !e.Send.Automatic }
+// IsRedirect reports whether the effect sends the delivered message on.
+func (e Effect) IsRedirect() bool { return e.Send != nil && !e.Send.Automatic }
 
 // addForward makes the recipient's forwarded copy an Effect if the outcome, which may be
 // nil, keeps no copy. Apply then keeps the message if the queue leaves out a target.
@@ -169,8 +174,12 @@ func (f *FilterRun) addForward(o *Outcome) *Outcome {
 	if out == nil {
 		return o
 	}
+	if o != nil && o.IsForwarded {
+		out.filtered = true // it gets no command of its own either
+		return o
+	}
+	discards := o != nil && len(o.Copies) == 0 && !o.IsStored
 	if !out.filtered {
-		discards := o != nil && len(o.Copies) == 0
 		if !discards {
 			return o
 		}
@@ -183,7 +192,7 @@ func (f *FilterRun) addForward(o *Outcome) *Outcome {
 		o = &Outcome{Copies: f.plainCopy()}
 	}
 	out.filtered = true
-	out.Sole = len(o.Copies) == 0
+	out.Sole = discards
 	o.Effects = append(o.Effects, Effect{Send: out})
 	return o
 }
@@ -191,7 +200,7 @@ func (f *FilterRun) addForward(o *Outcome) *Outcome {
 // keepIfHeld gives a frozen account a copy of a message that it only redirects. Its
 // entries wait for the operator, who may delete them with those of a thief.
 func (f *FilterRun) keepIfHeld(o *Outcome) error {
-	if len(o.Copies) > 0 || !slices.ContainsFunc(o.Effects, isRedirect) {
+	if len(o.Copies) > 0 || !slices.ContainsFunc(o.Effects, Effect.IsRedirect) {
 		return nil
 	}
 	s, err := f.Account.Sending(f.writer.cfg.Now())

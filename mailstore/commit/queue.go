@@ -56,6 +56,9 @@ type Outgoing struct {
 	Targets int
 	// Note explains in the trace why the message is sent. It quotes nothing of the message.
 	Note string
+	// Op, unless it is zero, is the operation id of a Recipient.Forward. Of several deliveries whose
+	// forwards have the same Op, only the first one queues its copy (R13).
+	Op cluster.OpID
 	// Err is set by Deliver and Send if a Recipient.Forward was not queued.
 	Err error
 
@@ -178,7 +181,7 @@ func (w *Writer) buildEnqueuePart(
 	if err != nil {
 		return nil, err
 	}
-	p := &part{group: a.Group(), op: deriveOpID(op, opEnqueue, n, 0)}
+	p := &part{group: a.Group(), op: cmp.Or(out.Op, deriveOpID(op, opEnqueue, n, 0))}
 	p.command, err = encodeCommand(&commandpb.Command{Op: &commandpb.Command_Enqueue{Enqueue: c}})
 	return p, err
 }

@@ -87,8 +87,8 @@ func (n *Node) createSender() error {
 		Receipts:   s.receipts,
 		Routes:     s.routes,
 		OthersUp:   n.listOthersUp,
-		Local: func(op cluster.OpID, from, to string, raw []byte, siblings queue.Siblings) smtpclient.Result {
-			return n.lmtp.Inject(op, from, to, raw, siblings)
+		Local: func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
+			return n.lmtp.Inject(op, from, to, raw)
 		},
 	}
 	s.runner = queue.New(s.runnerConfig)

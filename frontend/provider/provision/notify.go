@@ -172,7 +172,7 @@ func (s *Notifier) deliverNotice(
 			return err
 		}
 	}
-	err = s.storeNotice(ctx, op, a, &m)
+	err = s.storeNotice(ctx, op, a, &m, len(targets) > 0)
 	if err != nil {
 		return err
 	}
@@ -186,13 +186,13 @@ func (s *Notifier) DeliverAdvice(ctx context.Context, op cluster.OpID, a *lookup
 	if err != nil {
 		return err
 	}
-	err = s.storeNotice(ctx, op, a, &m)
-	if err != nil {
-		return err
-	}
 	targets, listErr := s.listNoticeTargets(ctx, a, &m)
 	if listErr != nil {
 		targets = nil
+	}
+	err = s.storeNotice(ctx, op, a, &m, len(targets) > 0)
+	if err != nil {
+		return err
 	}
 	err = errors.Join(listErr, s.forwardNotice(ctx, op, a, &m, targets))
 	if err == nil || isInterruption(ctx, err) {
@@ -202,9 +202,15 @@ func (s *Notifier) DeliverAdvice(ctx context.Context, op cluster.OpID, a *lookup
 	return nil
 }
 
-// storeNotice puts a notice into an account's INBOX, once for each op.
-func (s *Notifier) storeNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message) error {
+// storeNotice puts a notice into an account's INBOX, once for each op. mayReturn is set if the notice
+// also goes to targets, which may lead back to the account.
+func (s *Notifier) storeNotice(
+	ctx context.Context, op cluster.OpID, a *lookup.Account, m *commit.Message, mayReturn bool,
+) error {
 	inbox := []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}}
+	if mayReturn {
+		inbox[0].Filter = delivery.NoticeFilter{Notice: m}
+	}
 	return s.Commit.Deliver(ctx, op, m, inbox)[0]
 }
 

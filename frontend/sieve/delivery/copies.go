@@ -2,11 +2,8 @@ package delivery
 
 import (
 	"bytes"
-	"crypto/sha256"
-	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/sieve"
@@ -75,20 +72,10 @@ func (f *Filter) limitCopies(out *sieve.Outcome, keep string) {
 	out.Mails = slices.DeleteFunc(out.Mails, func(m sieve.Mail) bool { return !m.Vacation })
 }
 
-// fingerprint is sieve.Input.Fingerprint. It ignores the fields that redirects put in
-// front. The Received field below them distinguishes messages that are otherwise equal.
+// fingerprint is sieve.Input.Fingerprint.
 func (m *Message) fingerprint() string {
-	skipped, redirected := 0, false
-	for f := range message.Fields(m.header()) {
-		loop := strings.EqualFold(string(f.Name), "X-Loop")
-		if !loop && !strings.EqualFold(string(f.Name), "DKIM-Signature") {
-			break
-		}
-		skipped += len(f.Raw)
-		redirected = redirected || loop
-	}
-	if !redirected {
+	if _, isRedirected := measureQueuePrefix(m.Message); !isRedirected {
 		return "" // the account's loop mark stops a second redirect
 	}
-	return fmt.Sprintf("%x", sha256.Sum256(m.Raw[skipped:]))
+	return Digest(m.Message)
 }

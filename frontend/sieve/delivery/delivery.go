@@ -77,8 +77,9 @@ type Message struct {
 	// Unsigned is set for a submitted message that got no DKIM signature, because it had
 	// only local recipients. A redirect signs it.
 	Unsigned bool
-	// IsReached is as in sieve.Input.
-	IsReached func(address string) bool
+	// Digest is the result of Digest if the message may reach an account by another way too, and
+	// otherwise "". The account then stores it once.
+	Digest string
 	// PrepareRedirect completes the envelope of a redirect (forward.Message.Prepare). It may be nil.
 	PrepareRedirect func(ctx context.Context, a *lookup.Account, address string, e *mailstore.Envelope) error
 }
@@ -103,7 +104,7 @@ type Filter struct {
 	AsMember bool
 	// Returned is set for the bounce of a redirected message, which is not redirected.
 	Returned bool
-	// Forwards counts the outside addresses that the recipient's addresses forward this
+	// Forwards counts the addresses that the recipient's addresses forward this
 	// message to. NotForwarded is set if forwarding was declined; discard then keeps it.
 	Forwards     int
 	NotForwarded bool
@@ -114,7 +115,9 @@ type Filter struct {
 	// Prepaid is the result of fairshare.Scheduler.AdmitDelivery.
 	Prepaid time.Duration
 
-	isNotice bool // see ListNoticeRedirects
+	isNotice   bool // see ListNoticeRedirects
+	isStored   bool // the account has the message already, so no script runs
+	isPassedOn bool // the address has forwarded the message already, and kept no copy
 }
 
 // Rejection is the error for a message that a script has rejected.
@@ -157,7 +160,7 @@ type decision struct {
 func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
 	var src []byte
 	d.name, src, d.version, err = a.ActiveScript()
-	if err != nil || src == nil || f.Blocked {
+	if err != nil || src == nil || f.Blocked || f.isStored {
 		f.Runner.cfg.Fair.ChargeDelivery(a.ID(), f.Prepaid, 0, 0) // the usual cost falls
 		return d, err
 	}
@@ -233,7 +236,7 @@ func (f *Filter) buildInput(d *decision, mark string, budget int) *sieve.Input {
 	m := f.Message
 	cfg := &f.Runner.cfg
 	// The only copy that the account has sent on may have come back.
-	declined := f.NotForwarded || bytes.Contains(m.header(), []byte(mark+soleParameter))
+	declined := f.NotForwarded || f.isPassedOn || bytes.Contains(m.header(), []byte(mark+soleParameter))
 	in := &sieve.Input{
 		Host:        d.host,
 		Raw:         m.Raw,
@@ -243,7 +246,6 @@ func (f *Filter) buildInput(d *decision, mark string, budget int) *sieve.Input {
 		Now:         m.Now,
 		Junk:        f.Junk,
 		NoReply:     m.Forged || f.AsMember,
-		IsReached:   m.IsReached,
 		Declined:    declined,
 		Fingerprint: sync.OnceValue(m.fingerprint),
 		Budget:      budget,
@@ -341,11 +343,15 @@ func (f *Filter) Rejects(ctx context.Context, id mailstore.AccountID) *Rejection
 	return rejectionText(d.name, d.out.Reason)
 }
 
-// Run implements commit.Filter.
-func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commit.Outcome, error) {
+// decideOutcome returns the results of Run, without the marks that keep a message from being stored twice.
+func (f *Filter) decideOutcome(ctx context.Context, run *commit.FilterRun) (uint64, *commit.Outcome, error) {
 	d, err := f.runActiveScript(ctx, run.Account, run.Again, true)
 	if err != nil {
 		return d.version, nil, err
+	}
+	if f.isStored {
+		run.Note = "as a duplicate, because the account has got this message by another way"
+		return d.version, &commit.Outcome{IsStored: true}, nil
 	}
 	if f.Blocked {
 		o, err := storeAsBlocked(run.Account)
