@@ -160,6 +160,14 @@ func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, err
 			err = passwd.Usable(u.clear)
 		}
 	}
+	if err != nil {
+		return nil, err
+	}
+	// The cluster takes a name that could not be typed only for an account that moves in, which a hash shows.
+	if u.clear != nil && !address.IsPlainLocalPart(local) {
+		u.check, err = passwd.NewVerifier(u.clear)
+		u.clear = nil
+	}
 	return u, err
 }
 
