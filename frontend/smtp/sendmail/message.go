@@ -106,8 +106,9 @@ func (g origin) isLocalName(addr string) bool {
 
 // rewriteHeader makes the local user the only originator of a message, so that nobody can send as
 // somebody else (P11). The author that the program asked for becomes the display name and the
-// Reply-To.
-func (g origin) rewriteHeader(raw []byte, o *Options, now time.Time) ([]byte, error) {
+// Reply-To. The queue id in the Received field tells messages apart that are otherwise equal, which
+// an account would take for duplicates.
+func (g origin) rewriteHeader(raw []byte, o *Options, id string, now time.Time) ([]byte, error) {
 	// Prepare repairs field names, so it must run before they are compared.
 	options := sign.Options{Domain: g.host, Now: now}
 	raw, _, err := sign.Prepare(raw, options)
@@ -126,8 +127,8 @@ func (g origin) rewriteHeader(raw []byte, o *Options, now time.Time) ([]byte, er
 	if name != "" && name != g.user && len(name) <= 64 && isPlain(name) && !strings.ContainsAny(name, "@=") {
 		from.Name = name + " (" + from.Name + ")"
 	}
-	out := fmt.Appendf(nil, "Received: by %s (altmail, from user %s);\r\n\t%s\r\nFrom: %s\r\n",
-		g.host, g.user, now.Format(time.RFC1123Z), &from)
+	out := fmt.Appendf(nil, "Received: by %s (altmail, from user %s) id %s;\r\n\t%s\r\nFrom: %s\r\n",
+		g.host, g.user, id, now.Format(time.RFC1123Z), &from)
 	if !g.isLocalName(author.Address) && isPlain(author.Address) && message.Lookup(raw, "Reply-To") == nil {
 		out = fmt.Appendf(out, "Reply-To: %s\r\n", &mail.Address{Address: author.Address})
 	}

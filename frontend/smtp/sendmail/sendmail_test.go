@@ -57,7 +57,7 @@ func TestSenderIsAligned(t *testing.T) {
 
 func TestRewriteHeader(t *testing.T) {
 	const (
-		received = "Received: by node1.example.se (altmail, from user www);\n\tThu, 01 Jan 1970 00:00:00 +0000\n"
+		received = "Received: by node1.example.se (altmail, from user www) id 0a1b;\n\tThu, 01 Jan 1970 00:00:00 +0000\n"
 		known    = "Date: Thu, 01 Jan 1970 00:00:00 +0000\nMessage-ID: <1@x>\n"
 		from     = "From: \"www on node1\" <www@node1.example.se>\n"
 	)
@@ -67,7 +67,7 @@ func TestRewriteHeader(t *testing.T) {
 		"From : \"anna@example.se\" <anna@example.se>\nno field": from + "Reply-To: <anna@example.se>\n" + known +
 			"X-Original-From: \"anna@example.se\" <anna@example.se>\n\nno field\n",
 	} {
-		got, err := web.rewriteHeader(normalizeText([]byte("From root Thu Jan  1\n"+known+in)), &Options{}, time.Unix(0, 0).UTC())
+		got, err := web.rewriteHeader(normalizeText([]byte("From root Thu Jan  1\n"+known+in)), &Options{}, "0a1b", time.Unix(0, 0).UTC())
 		if err != nil || string(got) != strings.ReplaceAll(received+want, "\n", "\r\n") {
 			t.Errorf("%q: %v\n%s", in, err, got)
 		}
@@ -86,7 +86,7 @@ func FuzzSender(f *testing.F) {
 		}
 		raw := normalizeText([]byte(text))
 		listRecipients(o, raw)
-		if raw, err = web.rewriteHeader(raw, o, time.Now()); err != nil {
+		if raw, err = web.rewriteHeader(raw, o, "0a1b", time.Now()); err != nil {
 			return
 		}
 		from, err := mail.ParseAddressList(string(message.Lookup(raw, "From")))

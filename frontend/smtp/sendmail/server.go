@@ -176,14 +176,15 @@ func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, l
 	if !slices.ContainsFunc(to, func(a mailstore.Addressee) bool { return !s.isUnknown(ctx, a.Address) }) {
 		return refuse(exNoUser, "%s does not exist; nothing was sent", to[0].Address)
 	}
-	raw, err = g.rewriteHeader(raw, o, time.Now())
+	op := deriveOp(g, m.ID)
+	raw, err = g.rewriteHeader(raw, o, mailstore.NewEntryID(0, op, 0).QueueID(), time.Now())
 	if err != nil {
 		return refuse(exData, "%v; nothing was sent", err)
 	}
 	if int64(len(raw)) > cfg.MaxMessage {
 		return refuse(exData, "the encoded message is larger than limits.message_size (%d bytes); nothing was sent", cfg.MaxMessage)
 	}
-	return s.queueMessage(ctx, deriveOp(g, m.ID), account, g, to, raw)
+	return s.queueMessage(ctx, op, account, g, to, raw)
 }
 
 // deriveOp returns the operation id of a submission. No user can choose that of another operation.
