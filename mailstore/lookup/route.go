@@ -36,8 +36,8 @@ func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error
 	return r.resolveRoute(key)
 }
 
-// FindForwards returns the account that gets an address's mail, and those targets of its forward
-// that are at other servers. It trusts this node's state, so it also answers without a majority.
+// FindForwards returns the account that gets an address's mail, and the addresses that it
+// forwards that mail to. It trusts this node's state, so it also answers without a majority.
 func (r *Reader) FindForwards(ctx context.Context, addr string) (Target, []string, error) {
 	local, domain, _ := address.Split(addr)
 	t, err := r.ResolveWithFallbacks(local, domain)
@@ -49,20 +49,7 @@ func (r *Reader) FindForwards(ctx context.Context, addr string) (Target, []strin
 		return Target{}, nil, err
 	}
 	targets, err := a.Forwards(t.Address)
-	if err != nil {
-		return Target{}, nil, err
-	}
-	var outside []string
-	for _, target := range targets {
-		isHere, err := r.IsDeliveredHere(target)
-		if err != nil {
-			return Target{}, nil, err
-		}
-		if !isHere {
-			outside = append(outside, target)
-		}
-	}
-	return t, outside, nil
+	return t, targets, err
 }
 
 // ResolveWithFallbacks tries an address, then the address without its +tag, and then Fallback.

@@ -19,8 +19,10 @@ type contact struct {
 	address string
 	// account is 0 for a group, and for an address at another provider.
 	account mailstore.AccountID
+	// forwards has the addresses that the account forwards to.
+	forwards []string
 	// outside has the addresses that can be reached without a majority: the address itself, or
-	// those that its account forwards to.
+	// those targets of its forwards that are at other servers.
 	outside []string
 }
 
@@ -56,7 +58,22 @@ func (r *Courier) findContact(ctx context.Context, address string) (contact, err
 			return contact{}, err
 		}
 	}
-	return contact{address: address, account: t.Account, outside: forwards}, nil
+	outside, err := r.listOutside(forwards)
+	return contact{address: address, account: t.Account, forwards: forwards, outside: outside}, err
+}
+
+// listOutside returns the targets that are at other servers.
+func (r *Courier) listOutside(targets []string) (outside []string, err error) {
+	for _, target := range targets {
+		isHere, err := r.Lookup.IsDeliveredHere(target)
+		if err != nil {
+			return nil, err
+		}
+		if !isHere {
+			outside = append(outside, target)
+		}
+	}
+	return outside, nil
 }
 
 // findGroupContact is findContact for a group address. If no member takes an alert, the postmaster
@@ -66,17 +83,17 @@ func (r *Courier) findGroupContact(ctx context.Context, g lookup.GroupAddress) (
 	if err != nil {
 		return contact{}, err
 	}
-	c := contact{address: g.Address}
+	var targets []string
 	for _, m := range members {
 		_, forwards, err := r.Lookup.FindForwards(ctx, m.Address)
 		if err != nil && !smtp.IsUnknownAddress(err) {
 			return contact{}, err
 		}
-		c.outside = append(c.outside, forwards...)
+		targets = append(targets, forwards...)
 	}
-	slices.Sort(c.outside)
-	c.outside = slices.Compact(c.outside)
-	return c, nil
+	slices.Sort(targets)
+	outside, err := r.listOutside(slices.Compact(targets))
+	return contact{address: g.Address, outside: outside}, err
 }
 
 // ListContactNotes returns a note if a contact would get no alert during a lost majority.

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/queue/report"
 	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/address"
 	"altmail.se/altmail/mailstore/commit"
@@ -76,8 +77,12 @@ func (r *Courier) QueueMail(ctx context.Context, to string, mail *Mail) error {
 	queued := []string{c.address}
 	var stored []commit.Recipient
 	if restricted {
-		queued = c.outside
-		stored = []commit.Recipient{{Account: c.account, Prefix: []byte("Return-Path: <>\r\n")}}
+		queued = c.forwards
+		stored = []commit.Recipient{{
+			Account: c.account,
+			Prefix:  []byte("Return-Path: <>\r\n"),
+			Filter:  delivery.NoticeFilter{Notice: &m},
+		}}
 	}
 	out := r.buildOutgoing(postmaster.Account, from, queued, raw)
 	_, failures, err := r.Commit.Send(ctx, mail.Op(), &m, out, stored)

@@ -116,3 +116,22 @@ func TestGroupAsContact(t *testing.T) {
 		t.Errorf("got %+v, %v", c, err)
 	}
 }
+
+// Only the queue reaches a local target, so it gets no alert without a majority.
+func TestContactForwardsWithinCluster(t *testing.T) {
+	f := newContactFixture(t)
+	testkit.NoError(t, f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"anna@example.org"}))
+	if len(f.courier.ListContactNotes(t.Context(), "bo@example.org")) != 1 {
+		t.Error("a contact with only local targets gets no note")
+	}
+	f.setStep(lookup.StepDeferred)
+	testkit.NoError(t, f.courier.QueueMail(t.Context(), "bo@example.org", &Mail{}))
+	var queued []string
+	testkit.NoError(t, f.stack.Lookup.Queue(t.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
+		queued = append(queued, e.To[0].Address)
+		return nil
+	}))
+	if !slices.Equal(queued, []string{"anna@example.org"}) {
+		t.Errorf("the alert for an unpaid contact is queued for %q, want its target", queued)
+	}
+}
