@@ -62,7 +62,7 @@ func (h *household) arrange(rules ...string) {
 	for _, rule := range rules {
 		if name, script, isScript := strings.Cut(rule, ": "); isScript {
 			a := h.s.Open(testkit.Must(h.s.Lookup.AccountByAddress(qualifyName(name))).ID)
-			testkit.NoError(h, h.s.Commit.PutScript(h.Context(), a, "s", []byte(`require ["copy", "reject"];`+script)))
+			testkit.NoError(h, h.s.Commit.PutScript(h.Context(), a, "s", []byte(`require ["copy", "envelope", "reject"];`+script)))
 			testkit.NoError(h, h.s.Commit.ActivateScript(h.Context(), a, "s"))
 			continue
 		}
@@ -138,24 +138,27 @@ func TestEachAccountGetsOneCopy(t *testing.T) {
 		inboxes string
 		outside int
 	}{
-		"neighbour":                 {[]string{"anna>bo"}, "anna", "1100", 0},
-		"chain":                     {[]string{"anna>bo", redirect("bo", "cia"), "cia>dag,x@out.example"}, "anna", "1011", 1},
-		"itself":                    {[]string{"bo>bo"}, "bo", "0100", 0},
-		"own alias":                 {[]string{"bo>bo2"}, "bo", "0100", 0},
-		"redirect to own alias":     {[]string{redirectCopy("bo", "bo2")}, "bo", "0100", 0},
-		"two addresses of a target": {[]string{"anna>bo,bo2,bo+x"}, "anna", "1100", 0},
-		"loop":                      {[]string{"anna>bo", "bo>anna"}, "anna", "1100", 0},
-		"loop of redirects":         {[]string{redirectCopy("anna", "bo"), redirectCopy("bo", "anna")}, "anna", "1100", 0},
-		"loop without copies":       {[]string{redirect("anna", "bo"), redirect("bo", "anna")}, "anna", "1000", 0},
-		"loop with discard":         {[]string{"anna>bo", "bo>anna", "anna: discard;", "bo: discard;"}, "anna", "1000", 0},
-		"both ends without copies":  {[]string{"anna>bo", "bo>anna", "anna: discard;", "bo: discard;"}, "anna bo", "1100", 0},
-		"diamond":                   {[]string{"anna>bo,cia", "bo>dag", "cia>dag", "dag>x@out.example"}, "anna", "1111", 1},
-		"three ways to a discard":   {[]string{"anna>bo,cia,dag", "bo>dag", "cia>dag", "dag>x@out.example", "dag: discard;"}, "anna", "1111", 1},
-		"forwarder and target":      {[]string{"anna>bo", "bo>x@out.example"}, "anna bo", "1100", 1},
-		"redirector and target":     {[]string{redirect("anna", "bo")}, "anna bo", "0100", 0},
-		"the other address goes on": {[]string{"anna>bo2", "bo2>x@out.example"}, "anna bo", "1100", 1},
-		"to a group":                {[]string{"dag>team,bo"}, "dag", "1111", 0},
-		"back to the group":         {[]string{"bo>team", redirect("anna", "team+x")}, "team", "1110", 0},
+		"neighbour":                   {[]string{"anna>bo"}, "anna", "1100", 0},
+		"chain":                       {[]string{"anna>bo", redirect("bo", "cia"), "cia>dag,x@out.example"}, "anna", "1011", 1},
+		"itself":                      {[]string{"bo>bo"}, "bo", "0100", 0},
+		"own alias":                   {[]string{"bo>bo2"}, "bo", "0100", 0},
+		"redirect to own alias":       {[]string{redirectCopy("bo", "bo2")}, "bo", "0100", 0},
+		"two addresses of a target":   {[]string{"anna>bo,bo2,bo+x"}, "anna", "1100", 0},
+		"loop":                        {[]string{"anna>bo", "bo>anna"}, "anna", "1100", 0},
+		"loop of redirects":           {[]string{redirectCopy("anna", "bo"), redirectCopy("bo", "anna")}, "anna", "1100", 0},
+		"loop without copies":         {[]string{redirect("anna", "bo"), redirect("bo", "anna")}, "anna", "1000", 0},
+		"loop with discard":           {[]string{"anna>bo", "bo>anna", "anna: discard;", "bo: discard;"}, "anna", "1000", 0},
+		"both ends without copies":    {[]string{"anna>bo", "bo>anna", "anna: discard;", "bo: discard;"}, "anna bo", "1100", 0},
+		"diamond":                     {[]string{"anna>bo,cia", "bo>dag", "cia>dag", "dag>x@out.example"}, "anna", "1111", 1},
+		"three ways to a discard":     {[]string{"anna>bo,cia,dag", "bo>dag", "cia>dag", "dag>x@out.example", "dag: discard;"}, "anna", "1111", 1},
+		"forwarder and target":        {[]string{"anna>bo", "bo>x@out.example"}, "anna bo", "1100", 1},
+		"redirector and target":       {[]string{redirect("anna", "bo")}, "anna bo", "0100", 0},
+		"the other address goes on":   {[]string{"anna>bo2", "bo2>x@out.example"}, "anna bo", "1100", 1},
+		"the other address redirects": {[]string{"anna>bo2", `bo: if envelope "to" "bo2@here.example" { redirect "x@out.example"; }`}, "anna bo", "1100", 1},
+		"two ways to a redirect":      {[]string{"anna>bo", redirectCopy("bo", "x@out.example")}, "anna bo", "1100", 1},
+		"a member redirects":          {[]string{"bo>team", redirect("anna", "x@out.example")}, "team", "1110", 1},
+		"to a group":                  {[]string{"dag>team,bo"}, "dag", "1111", 0},
+		"back to the group":           {[]string{"bo>team", redirect("anna", "team+x")}, "team", "1110", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHousehold(t)
@@ -224,6 +227,22 @@ func TestSimultaneousCopiesAreStoredOnce(t *testing.T) {
 	}
 	h.wantInboxes("0100")
 	h.queue(1)
+}
+
+// The ways of a message may find different targets, because one names several addresses of the account
+// or comes after a change.
+func TestEarlierForwardHidesNoOtherTarget(t *testing.T) {
+	h := newHousehold(t)
+	for _, target := range []string{"x@out.example", "y@out.example"} {
+		h.arrange("bo>" + target)
+		h.sendCopy("", "bo@here.example", "Received: by here.example\r\n\r\n")
+	}
+	h.sendQueue()
+	h.wantInboxes("0100")
+	slices.Sort(h.outside)
+	if want := []string{"x@out.example", "y@out.example"}; !slices.Equal(h.outside, want) {
+		t.Errorf("copies left for %q, want %q", h.outside, want)
+	}
 }
 
 func TestTargetIsLocatedAtDelivery(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -263,8 +264,8 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		cfg.Log.Error("smtp: could not rewrite the author of a forwarded message", "id", id, "err", err)
 	}
 	out := cfg.Outbound.Runner.Outgoing(first.Account, e)
-	// The message may reach the address by several ways.
-	op := sha256.Sum256([]byte("forward " + tx.digest + " " + first.Address))
+	// The message may reach the address by several ways. A way with other targets must not count as a repetition.
+	op := sha256.Sum256(fmt.Appendf(nil, "forward %s %q %q", tx.digest, first.Address, e.To))
 	out.Op = cluster.OpID(op[:16])
 	out.Exempt = exempt
 	out.Targets = first.ownTargets

@@ -74,6 +74,9 @@ func (f *Filter) limitCopies(out *sieve.Outcome, keep string) {
 
 // fingerprint is sieve.Input.Fingerprint.
 func (m *Message) fingerprint() string {
+	if m.Digest != "" {
+		return m.Digest
+	}
 	if _, isRedirected := measureQueuePrefix(m.Message); !isRedirected {
 		return "" // the account's loop mark stops a second redirect
 	}

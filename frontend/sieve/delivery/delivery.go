@@ -116,7 +116,7 @@ type Filter struct {
 	Prepaid time.Duration
 
 	isNotice   bool // see ListNoticeRedirects
-	isStored   bool // the account has the message already, so no script runs
+	isStored   bool // the account has the message already, so only the redirects of its script apply
 	isPassedOn bool // the address has forwarded the message already, and kept no copy
 }
 
@@ -160,7 +160,7 @@ type decision struct {
 func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
 	var src []byte
 	d.name, src, d.version, err = a.ActiveScript()
-	if err != nil || src == nil || f.Blocked || f.isStored {
+	if err != nil || src == nil || f.Blocked {
 		f.Runner.cfg.Fair.ChargeDelivery(a.ID(), f.Prepaid, 0, 0) // the usual cost falls
 		return d, err
 	}
@@ -350,8 +350,8 @@ func (f *Filter) decideOutcome(ctx context.Context, run *commit.FilterRun) (uint
 		return d.version, nil, err
 	}
 	if f.isStored {
-		run.Note = "as a duplicate, because the account has got this message by another way"
-		return d.version, &commit.Outcome{IsStored: true}, nil
+		o, err := f.decideDuplicate(ctx, run, &d)
+		return d.version, o, err
 	}
 	if f.Blocked {
 		o, err := storeAsBlocked(run.Account)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -93,11 +94,30 @@ func (f *Filter) runOnce(ctx context.Context, run *commit.FilterRun) (version ui
 	o.IsForwarded = f.isPassedOn
 	switch {
 	case len(o.Copies) > 0:
-		o.Checks = append(o.Checks, commit.Check{Mark: stored})
+		o.Checks = append(o.Checks, commit.Check{Mark: stored, Seen: f.isStored})
 	case f.Forwards > 0 && !f.isStored && !f.isPassedOn:
 		o.Checks = append(o.Checks, commit.Check{Mark: passedOn})
 	}
 	return version, o, nil
+}
+
+// decideDuplicate returns the outcome for a message that the account has already. Of the script's actions
+// only the redirects remain, because this way may have led to another address of the account. The
+// script itself declines those that it has made before.
+func (f *Filter) decideDuplicate(ctx context.Context, run *commit.FilterRun, d *decision) (*commit.Outcome, error) {
+	if d.out == nil || d.fault != nil || len(d.out.Redirects) == 0 {
+		run.Note = "as a duplicate, because the account has got this message by another way"
+		return &commit.Outcome{IsStored: true}, nil
+	}
+	d.out = &sieve.Outcome{Redirects: d.out.Redirects}
+	o, err := f.prepareOutcome(ctx, run, d)
+	if err != nil {
+		return nil, err
+	}
+	o.IsStored = true
+	f.logOutcome(d)
+	describeOutcome(run, d, o)
+	return o, nil
 }
 
 // NoticeFilter is the commit.Filter for a notice that the server puts into INBOX and also sends to the

@@ -107,7 +107,7 @@ func (f *Filter) addRedirects(ctx context.Context, o *commit.Outcome, a *lookup.
 	if err != nil {
 		return err
 	}
-	sole := len(o.Copies) == 0
+	sole := len(o.Copies) == 0 && !f.isStored
 	if sole {
 		mark += soleParameter
 	}
