@@ -10,10 +10,10 @@ import (
 	"net/http"
 	"os"
 	"runtime/debug"
-	"strings"
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/host/systemd"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server/settings"
@@ -39,7 +39,7 @@ func Open(ctx context.Context, cfg *config.Config, key keyring.Source, log *slog
 		return nil, removedError(cfg)
 	}
 	if cfg.Key.Source == config.SourcePeers {
-		key = unlock.WaitSource{Context: ctx, Config: cfg, Log: log, Notify: notifySystemd, Removed: removedError(cfg)}
+		key = unlock.WaitSource{Context: ctx, Config: cfg, Log: log, Removed: removedError(cfg)}
 	}
 	d, err := OpenData(cfg, key)
 	if err != nil {
@@ -97,10 +97,10 @@ func warnOfExposedKeys(cfg *config.Config, log *slog.Logger) {
 // ends or the node cannot continue. It returns nil for an orderly end.
 func (n *Node) Wait() error {
 	n.isServing.Store(true)
-	notifySystemd("READY=1")
+	systemd.Notify("READY=1")
 	n.log.Info("serving", "node", n.cfg.Name, "id", n.local.Identity().Node, "version", Release())
 	<-n.ctx.Done()
-	notifySystemd("STOPPING=1")
+	systemd.Notify("STOPPING=1")
 	cause := context.Cause(n.ctx)
 	n.log.Info("stopping", "cause", cause)
 	if errors.Is(cause, context.Canceled) || errors.Is(cause, errLeft) {
@@ -151,24 +151,4 @@ func (n *Node) serveHTTP(l net.Listener, s *http.Server) {
 			n.end(fmt.Errorf("serve admin API: %w", err))
 		}
 	})
-}
-
-// notifySystemd sends a status to systemd (sd_notify(3)), if systemd started the process.
-func notifySystemd(state string) {
-	path := os.Getenv("NOTIFY_SOCKET")
-	if path == "" {
-		return
-	}
-	if strings.HasPrefix(path, "@") {
-		path = "\x00" + path[1:]
-	}
-	c, err := net.Dial("unixgram", path)
-	if err != nil {
-		slog.Warn("could not notify systemd", "err", err)
-		return
-	}
-	defer c.Close()
-	if _, err := c.Write([]byte(state)); err != nil {
-		slog.Warn("could not notify systemd", "err", err)
-	}
 }

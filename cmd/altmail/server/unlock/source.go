@@ -16,6 +16,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/host/systemd"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -73,8 +74,7 @@ type WaitSource struct {
 	Context context.Context
 	Config  *config.Config
 	Log     *slog.Logger
-	Notify  func(state string) // reports to systemd
-	Removed error              // returned if the node is no longer a member
+	Removed error // returned if the node is no longer a member
 }
 
 // askEvery is the time between two rounds. Others may be starting, too.
@@ -118,7 +118,7 @@ func (s WaitSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err er
 			logged = true
 		}
 		// Otherwise systemd would treat the wait as a hung start.
-		s.Notify("STATUS=waiting for the unlock key\nEXTEND_TIMEOUT_USEC=60000000")
+		systemd.Notify("STATUS=waiting for the unlock key\nEXTEND_TIMEOUT_USEC=60000000")
 		select {
 		case <-s.Context.Done():
 			return fail(context.Cause(s.Context))
