@@ -42,10 +42,11 @@ type Member struct {
 // that no call to a known peer waits for a resolver. All exported fields are required.
 type Locator struct {
 	Transport *Transport
-	// Lookup returns the IP addresses of a host name or IP address, like net.Resolver.LookupHost.
-	Lookup func(ctx context.Context, host string) ([]string, error)
 	// Save stores the addresses for Config.Contacts. It is also called if they have not changed.
 	Save func([]cluster.Contact) error
+
+	// lookup replaces net.Resolver.LookupHost in tests.
+	lookup func(ctx context.Context, host string) ([]string, error)
 
 	mu       sync.Mutex
 	searches map[cluster.NodeID]search // replaced, and never modified
@@ -157,7 +158,11 @@ func (l *Locator) locateMember(ctx context.Context, m Member, isLost bool) ([]co
 func (l *Locator) resolveHost(ctx context.Context, host, port string) (addrs []string) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	ips, err := l.Lookup(ctx, host)
+	lookup := net.DefaultResolver.LookupHost
+	if l.lookup != nil {
+		lookup = l.lookup
+	}
+	ips, err := lookup(ctx, host)
 	if err != nil {
 		l.Transport.cfg.Log.Debug("could not resolve the name of a node", "err", err)
 		return nil

@@ -34,7 +34,7 @@ func TestLocator(t *testing.T) {
 			routes := map[string]string{right: b.addr, other: third.addr}
 			cfg := w.config(3)
 			cfg.Contacts = []cluster.Contact{{Node: b.id, Advertised: c.advertised + ":7190", Address: c.last + ":7190"}}
-			cfg.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			cfg.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				host := strings.TrimSuffix(addr, ":7190")
 				if host == silent {
 					<-ctx.Done()
@@ -46,7 +46,7 @@ func TestLocator(t *testing.T) {
 			var saved []cluster.Contact
 			l := &Locator{
 				Transport: a.Transport,
-				Lookup: func(_ context.Context, host string) ([]string, error) {
+				lookup: func(_ context.Context, host string) ([]string, error) {
 					if net.ParseIP(host) != nil {
 						return []string{host}, nil
 					}

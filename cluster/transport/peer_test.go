@@ -31,7 +31,7 @@ func TestFailedLaneIsReported(t *testing.T) {
 	w := newWorld(t)
 	var isBlocked atomic.Bool
 	config := w.config(1)
-	config.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+	config.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		if isBlocked.Load() {
 			return nil, errors.New("no new connections")
 		}

@@ -155,7 +155,7 @@ func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (
 
 // dialAddress opens an authenticated connection to a node at one address.
 func (t *Transport) dialAddress(ctx context.Context, to cluster.NodeID, addr, proto string) (*secureConn, error) {
-	c, err := t.cfg.Dial(ctx, addr)
+	c, err := t.cfg.dial(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("connect to node %s: %w", to, err)
 	}

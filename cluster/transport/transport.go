@@ -89,8 +89,9 @@ type Config struct {
 	// Guests are the protocols for clients that are not members.
 	Guests []*Guest
 	Log    *slog.Logger
-	// Dial opens a TCP connection; nil for the system's.
-	Dial func(ctx context.Context, addr string) (net.Conn, error)
+
+	// dial opens a TCP connection. Only tests set it.
+	dial func(ctx context.Context, addr string) (net.Conn, error)
 
 	ping time.Duration // pingInterval, except in tests
 }
@@ -135,9 +136,9 @@ func New(cfg Config) (*Transport, error) {
 	if cfg.ping == 0 {
 		cfg.ping = pingInterval
 	}
-	if cfg.Dial == nil {
+	if cfg.dial == nil {
 		d := &net.Dialer{KeepAliveConfig: keepAlive}
-		cfg.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		cfg.dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return d.DialContext(ctx, "tcp", addr)
 		}
 	}

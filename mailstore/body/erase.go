@@ -104,7 +104,7 @@ func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limit
 		return 0, err
 	}
 	// A hole after the end changes nothing, but shows whether the file system has holes.
-	if err := g.s.opts.PunchHole(f, st.Size()+blockSize, blockSize); err != nil {
+	if err := g.s.opts.punchHole(f, st.Size()+blockSize, blockSize); err != nil {
 		return 0, err
 	}
 	index, raw, err := g.readIndex(seg.seq)
@@ -190,7 +190,7 @@ func (g *group) punchGap(ctx context.Context, f vfs.File, p gap, pace *rate.Limi
 	if err := waitBytes(ctx, pace, written); err != nil {
 		return err
 	}
-	if err := g.s.opts.PunchHole(f, p.off, p.end-p.off); err != nil {
+	if err := g.s.opts.punchHole(f, p.off, p.end-p.off); err != nil {
 		return fmt.Errorf("punching a hole: %w", err)
 	}
 	g.s.stats.reclaimWritten.Add(uint64(written))

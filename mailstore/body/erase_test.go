@@ -22,7 +22,7 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 )
 
-// writeZeros is PunchHole for file systems in memory.
+// writeZeros is punchHole for file systems in memory.
 func writeZeros(f vfs.File, off, n int64) error {
 	st, err := f.Stat()
 	if err != nil || off >= st.Size() {
@@ -47,7 +47,7 @@ type erasing struct {
 func newErasing(t *testing.T, fs vfs.FS, punch func(vfs.File, int64, int64) error) *erasing {
 	e := &erasing{T: t, opts: testOpts(t), state: newState(), killed: map[int]bool{}}
 	e.free.Store(1 << 40)
-	e.opts.Live, e.opts.PunchHole, e.opts.SegmentSize, e.opts.EraseAfter = e.state, punch, 1<<20, time.Hour
+	e.opts.Live, e.opts.punchHole, e.opts.SegmentSize, e.opts.EraseAfter = e.state, punch, 1<<20, time.Hour
 	e.opts.RefuseFree = 1 << 30
 	e.opts.DiskUsage = func() (vfs.DiskUsage, error) { return vfs.DiskUsage{AvailBytes: e.free.Load()}, nil }
 	e.open(fs)
@@ -434,7 +434,7 @@ func BenchmarkErase(b *testing.B) {
 	for _, way := range []string{"holes", "rewrite"} {
 		b.Run(way, func(b *testing.B) {
 			if way == "rewrite" {
-				s.opts.PunchHole = func(vfs.File, int64, int64) error { return errors.ErrUnsupported }
+				s.opts.punchHole = func(vfs.File, int64, int64) error { return errors.ErrUnsupported }
 			}
 			testkit.NoError(b, g.rotateSegment(b.Context()))
 			emptyJournal(b, s)

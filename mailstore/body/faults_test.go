@@ -48,7 +48,7 @@ func degradedDisk(t *testing.T, seed uint64) {
 	opts := testOpts(t)
 	opts.Live, opts.SegmentSize = state, 16<<10
 	if seed%2 == 1 { // short of space, so that holes are punched at once
-		opts.PunchHole, opts.RefuseFree = writeZeros, 2<<30
+		opts.punchHole, opts.RefuseFree = writeZeros, 2<<30
 		opts.DiskUsage = func() (vfs.DiskUsage, error) { return vfs.DiskUsage{AvailBytes: 3 << 30}, nil }
 	}
 	s := mustOpen(t, errorfs.Wrap(mem, sick), opts)
@@ -77,7 +77,7 @@ func degradedDisk(t *testing.T, seed uint64) {
 			}
 			state.sync()
 		case 3: // what they cannot do now is done later
-			if opts.PunchHole != nil {
+			if opts.punchHole != nil {
 				emptyJournal(t, s)
 			}
 			_, _ = s.Reclaim(t.Context(), 1)

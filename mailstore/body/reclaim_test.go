@@ -407,7 +407,7 @@ func TestEverythingAtOnce(t *testing.T) {
 	opts := testOpts(t)
 	opts.Live = state
 	opts.MaxFiles = 4
-	opts.EraseAfter, opts.PunchHole = time.Nanosecond, writeZeros
+	opts.EraseAfter, opts.punchHole = time.Nanosecond, writeZeros
 	fs := vfs.NewMem()
 	s := mustOpen(t, fs, opts)
 	reconcile(t, s, state)

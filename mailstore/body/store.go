@@ -63,9 +63,9 @@ type Options struct {
 	// DiskUsage measures the file system; by default that of the store's
 	// folder. vfs.ErrUnsupported means unlimited.
 	DiskUsage func() (vfs.DiskUsage, error)
-	// PunchHole erases a range of a file; by default disk.PunchHole. If it returns
+	// punchHole erases a range of a file; by default disk.PunchHole. If it returns
 	// errors.ErrUnsupported, segments are rewritten instead.
-	PunchHole func(f vfs.File, off, n int64) error
+	punchHole func(f vfs.File, off, n int64) error
 
 	SegmentSize int64 // Bytes at which a segment is sealed. Default: 256 MiB.
 	MaxBatch    int64 // Bytes of one group commit. Default: 16 MiB.
@@ -114,8 +114,8 @@ func (o *Options) setDefaults() error {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.PunchHole == nil {
-		o.PunchHole = disk.PunchHole
+	if o.punchHole == nil {
+		o.punchHole = disk.PunchHole
 	}
 	setDefault(&o.SegmentSize, 256<<20)
 	setDefault(&o.MaxBatch, 16<<20)

@@ -57,7 +57,7 @@ func (n *Node) createPort() error {
 	if err != nil {
 		return err
 	}
-	n.locator = &transport.Locator{Transport: n.port, Lookup: net.DefaultResolver.LookupHost, Save: n.saveContacts}
+	n.locator = &transport.Locator{Transport: n.port, Save: n.saveContacts}
 	return nil
 }
 

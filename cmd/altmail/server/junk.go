@@ -79,7 +79,6 @@ func (n *Node) followJunkController() error {
 			Feed:        n.feed,
 			Groups:      n.node,
 			Log:         n.log,
-			Now:         time.Now,
 			EraseWithin: n.eraseWithin,
 			Controller:  wanted.address,
 			Password:    wanted.password,

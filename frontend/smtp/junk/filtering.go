@@ -30,7 +30,7 @@ func (f *Filtering) Trainer() *Trainer { return f.trainer.Load() }
 // ReplaceJudge creates a Judge that continues the work of the present one, and holds mail while the
 // Trainer refills the classifier.
 func (f *Filtering) ReplaceJudge(cfg Config) {
-	cfg.WaitForRefill = f.waitForRefill
+	cfg.waitForRefill = f.waitForRefill
 	judge := New(cfg)
 	if old := f.Judge(); old != nil {
 		judge.Inherit(old)

@@ -76,8 +76,8 @@ type Config struct {
 	Timeout time.Duration
 	// OnFailure is the action if a filter gives no verdict: Accept or Defer.
 	OnFailure Action
-	// WaitForRefill is called before the filters see mail from another server; see Trainer.WaitForRefill.
-	WaitForRefill func(context.Context) bool
+	// waitForRefill is called before the filters see mail from another server; see Trainer.WaitForRefill.
+	waitForRefill func(context.Context) bool
 
 	DNS        *dns.Resolver
 	Blocklists []string
@@ -221,7 +221,7 @@ func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 	client := m.Client.Addr().Unmap().WithZone("")
 	m.Client = netip.AddrPortFrom(client, m.Client.Port())
 	stranger := client.IsValid() && !isInNetworks(client, j.cfg.Trusted)
-	lacksClassifier := m.User == "" && j.cfg.WaitForRefill != nil && !j.cfg.WaitForRefill(ctx)
+	lacksClassifier := m.User == "" && j.cfg.waitForRefill != nil && !j.cfg.waitForRefill(ctx)
 	f, listed := j.runFilters(ctx, m, stranger && m.User == "")
 	if lacksClassifier {
 		f = combineFindings([]finding{f, j.judgeFailure(ctx, true)})

@@ -27,11 +27,11 @@ func (t *Trainer) isRenewalDue() bool {
 	if t.current == nil || t.current.groups != len(t.cfg.Groups.Mail()) {
 		return true
 	}
-	age := t.cfg.Now().Sub(t.current.begun)
+	age := t.cfg.now().Sub(t.current.begun)
 	if !t.state.isRenewable { // nothing is erased, and each renewal gives every account a new share
 		return age >= renewalInterval
 	}
-	if t.current.isSuspect && t.cfg.Now().Sub(t.suspectRenewed) >= earlyRenewal {
+	if t.current.isSuspect && t.cfg.now().Sub(t.suspectRenewed) >= earlyRenewal {
 		return true
 	}
 	return age >= t.findRenewalInterval() || (t.current.needsEarlyRenewal && age >= earlyRenewal)
@@ -45,9 +45,9 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 		return err
 	}
 	if t.refillDeadline.IsZero() { // a refill that fails and starts over gets no more time
-		t.refillDeadline = t.cfg.Now().Add(maxRefillWait)
+		t.refillDeadline = t.cfg.now().Add(maxRefillWait)
 	}
-	limit := time.AfterFunc(t.refillDeadline.Sub(t.cfg.Now()), t.mail.release)
+	limit := time.AfterFunc(t.refillDeadline.Sub(t.cfg.now()), t.mail.release)
 	defer limit.Stop()
 
 	groups := t.cfg.Groups.Mail()
@@ -56,7 +56,7 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 	if err != nil {
 		return err
 	}
-	g := newGeneration(t.state, examined, t.cfg.Now())
+	g := newGeneration(t.state, examined, t.cfg.now())
 	g.groups = len(groups)
 	g.needsEarlyRenewal = !isCurrent
 	sample, err := t.drawSample(accounts, g)
@@ -87,7 +87,7 @@ func (t *Trainer) renewClassifier(ctx context.Context, accounts *job.Batch) erro
 
 // mustHoldMail reports whether incoming mail should wait for a renewal that is due.
 func (t *Trainer) mustHoldMail() bool {
-	hasTime := t.refillDeadline.IsZero() || t.cfg.Now().Before(t.refillDeadline)
+	hasTime := t.refillDeadline.IsZero() || t.cfg.now().Before(t.refillDeadline)
 	return t.state.isRenewable && !canJudge(t.state.learned) && hasTime
 }
 
@@ -149,7 +149,7 @@ func (t *Trainer) replaceClassifier(ctx context.Context, g *generation, lessons 
 	t.setState(state)
 	t.changeStats(func(s *TrainerStats) { s.Renewals++ })
 	t.cfg.Log.Info("junk: the classifier is renewed", "junk", state.learned[classJunk], "wanted", state.learned[classWanted],
-		"accounts", len(g.teachers), "took", t.cfg.Now().Sub(g.begun).Round(time.Second))
+		"accounts", len(g.teachers), "took", t.cfg.now().Sub(g.begun).Round(time.Second))
 	return nil
 }
 
@@ -160,6 +160,6 @@ func (t *Trainer) mayKeepClassifier() bool {
 	if err != nil {
 		return false
 	}
-	age := t.cfg.Now().Sub(time.Unix(0, nanoseconds))
+	age := t.cfg.now().Sub(time.Unix(0, nanoseconds))
 	return age >= 0 && age < t.cfg.EraseWithin()-2*t.findRenewalInterval()
 }

@@ -37,12 +37,13 @@ type TrainerConfig struct {
 	Feed   *change.Feed
 	Groups cluster.Groups
 	Log    *slog.Logger
-	Now    func() time.Time
 	// EraseWithin returns the time within which the classifier must forget deleted mail.
 	EraseWithin func() time.Duration
 
 	Controller string // rspamd's controller: host:port or unix:path
 	Password   string
+
+	now func() time.Time // the clock; only tests set it
 }
 
 // TrainerStats describe a Trainer and its classifier.
@@ -106,10 +107,13 @@ type Trainer struct {
 
 // NewTrainer returns a Trainer, which must be closed.
 func NewTrainer(cfg TrainerConfig) *Trainer {
+	if cfg.now == nil {
+		cfg.now = time.Now
+	}
 	t := &Trainer{
 		cfg:        cfg,
 		controller: controller{newRspamd(cfg.Controller), cfg.Password},
-		finder:     lessonFinder{lookup: cfg.Lookup, moves: moveLogs{}, now: cfg.Now},
+		finder:     lessonFinder{lookup: cfg.Lookup, moves: moveLogs{}, now: cfg.now},
 		changes:    cfg.Feed.Subscribe(0),
 		changed:    map[mailstore.AccountID]bool{},
 		stats:      TrainerStats{Pending: 1},
@@ -186,7 +190,7 @@ func (t *Trainer) trainClassifier(ctx context.Context, accounts *job.Batch) erro
 func (t *Trainer) checkClassifier(ctx context.Context) error {
 	readState := t.controller.readState
 	if !t.state.isRenewable && !t.stateRead.IsZero() {
-		if t.cfg.Now().Sub(t.stateRead) < statisticsInterval {
+		if t.cfg.now().Sub(t.stateRead) < statisticsInterval {
 			return nil
 		}
 		readState = t.controller.readStatistics // it would log our endpoint as an error
@@ -210,7 +214,7 @@ func sumLessons(counts [classes]int) int { return counts[classWanted] + counts[c
 
 func (t *Trainer) setState(state classifierState) {
 	t.state = state
-	t.stateRead = t.cfg.Now()
+	t.stateRead = t.cfg.now()
 	t.changeStats(func(s *TrainerStats) {
 		s.KnownJunk = state.learned[classJunk]
 		s.KnownWanted = state.learned[classWanted]

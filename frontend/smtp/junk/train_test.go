@@ -39,7 +39,7 @@ func newSchool(t *testing.T, rspamd *fakeController) *school {
 
 func (s *school) restartNode() {
 	s.trainer = NewTrainer(TrainerConfig{
-		Lookup: s.Lookup, Feed: s.Feed, Groups: s, Log: slog.New(slog.DiscardHandler), Now: s.Now,
+		Lookup: s.Lookup, Feed: s.Feed, Groups: s, Log: slog.New(slog.DiscardHandler), now: s.Now,
 		EraseWithin: func() time.Duration { return eraseWithin }, Controller: s.address, Password: "secret",
 	})
 	s.Cleanup(s.trainer.Close)
@@ -432,7 +432,7 @@ func TestOnlyIncomingMailWaits(t *testing.T) {
 	w := newWorld(t)
 	waits := 0
 	j := w.judge(func(c *Config) {
-		c.WaitForRefill = func(context.Context) bool {
+		c.waitForRefill = func(context.Context) bool {
 			waits++
 			return true
 		}
