@@ -232,6 +232,9 @@ type Groups interface {
 	Others(id GroupID) []NodeID
 	// Voters returns the members of a group that count for its majority.
 	Voters(id GroupID) Voters
+	// ClusterTime returns the wall clock's time, unless that has jumped ahead of the directory's
+	// entry time. So a clock jump expires nothing (H21).
+	ClusterTime() time.Time
 }
 
 // LeadsDirectory reports whether this node leads the directory.

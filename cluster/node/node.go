@@ -366,6 +366,17 @@ func (n *Node) Voters(g cluster.GroupID) cluster.Voters {
 	return r.Voters()
 }
 
+// ClusterTime implements cluster.Groups.
+func (n *Node) ClusterTime() time.Time {
+	if r, ok := n.Replica(cluster.Directory); ok {
+		return r.Now()
+	}
+	if n.c.Wall == nil {
+		return time.Now()
+	}
+	return n.c.Wall()
+}
+
 // Replica returns a group as membership sees it.
 func (n *Node) Replica(g cluster.GroupID) (member.Replica, bool) {
 	n.mu.RLock()

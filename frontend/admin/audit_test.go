@@ -110,9 +110,9 @@ func newServer(s *storetest.Stack, c *connected) *Server {
 	cfg.Clients = clients
 	cfg.Settings.Policy = func() provision.Policy { return provision.Policy{Page: pageURL} }
 	rules := provision.New(cfg)
-	logins := access.New(rules, nil, s.Now)
+	logins := access.New(rules, nil)
 	return New(Config{
-		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit, Now: s.Now},
+		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit},
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
 		Clients: clients, Provision: rules, Billing: billing.New(rules, s.Now),

@@ -57,7 +57,7 @@ func (s *Server) ClusterStatus(
 	}
 
 	conditions := slices.Concat(
-		redundancyWarnings(out.Nodes, member.JudgeOutlook(v.censuses), s.c.MinNodes()),
+		redundancyWarnings(out.Nodes, member.JudgeOutlook(v.censuses), s.c.Settings.MinNodes()),
 		s.c.Settings.Compare(v.reports),
 		v.listConditions(),
 		v.checkSites(),

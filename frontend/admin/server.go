@@ -78,8 +78,6 @@ type Config struct {
 	// for a majority.
 	Overview func(context.Context) Overview
 	Queue    *queue.Runner
-	// MinNodes returns the number of nodes below which the status warns.
-	MinNodes func() int
 	Settings Settings
 	// Listeners are the addresses that this node listens on.
 	Listeners []string

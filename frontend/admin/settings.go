@@ -15,6 +15,8 @@ type Settings interface {
 	Change(ctx context.Context, set map[string]string, unset []string) (*adminpb.ChangeSettingsResponse, error)
 	// Compare returns the warnings about nodes whose settings differ.
 	Compare(map[cluster.NodeID]member.NodeReport) []condition.Condition
+	// MinNodes returns the number of nodes below which the status warns.
+	MinNodes() int
 }
 
 // ListSettings returns the settings in effect on this node.

@@ -25,6 +25,15 @@ type DNSSettings struct {
 	Forbidden func(netip.Addr) bool `json:"-"`
 }
 
+// NewZoneClient returns a client for name servers, whose resolver has an empty cache.
+func (s *Service) NewZoneClient() (zone.Client, error) {
+	resolver, err := s.Resolver()
+	if err != nil {
+		return zone.Client{}, err
+	}
+	return zone.Client{Resolver: resolver, Forbidden: s.DNS().Forbidden}, nil
+}
+
 // Member is a node of the cluster. If it does not answer, Node has only Name and Down.
 type Member struct {
 	ID string

@@ -12,7 +12,7 @@ import (
 func TestAppPasswordBeforeImportKeepsUIDs(t *testing.T) {
 	r := newRig(t)
 	s := r.store
-	rules := access.New(provision.New(provisiontest.NewConfig(s)), nil, s.Now)
+	rules := access.New(provision.New(provisiontest.NewConfig(s)), nil)
 	s.Commit.OnGrant = rules.AnnounceGrants
 	s.Commit.OnMail = rules.ReleaseNotice
 	s.Commit.ReportGrants(t.Context(), r.anna.ID(), nil, commit.Grant{Kind: commit.GrantApp, Object: "phone", To: "imap"})

@@ -74,6 +74,8 @@ type Directory interface {
 // deliverer's own.
 type Deliverer interface {
 	Deliver(ctx context.Context, op cluster.OpID, m *commit.Message, to []commit.Recipient) []error
+	// CheckReserve may refuse a recipient when disk space is low.
+	CheckReserve(ctx context.Context, g cluster.GroupID, id mailstore.AccountID) error
 }
 
 // Throttle slows down guessing (auth.Throttle).
@@ -139,9 +141,6 @@ type Config struct {
 	Memory *membudget.Budget
 	// Rates limits each client. Default: no limits.
 	Rates Rates
-	// Reserve may refuse a recipient when disk space is low
-	// (commit.Writer.CheckReserve). It may be nil.
-	Reserve func(context.Context, cluster.GroupID, mailstore.AccountID) error
 	// Policy authenticates the mail of the MX role. It may be nil.
 	Policy *mailauth.Checker
 	// Observe gets each message that belongs in a DMARC report, and its treatment. It may be nil.

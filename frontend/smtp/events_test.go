@@ -26,7 +26,7 @@ func TestEventsOfJunkAndRefusals(t *testing.T) {
 	}))
 	defer rspamd.Close()
 	p, log := newProvider(t), slog.New(slog.DiscardHandler)
-	recorder := trace.New(trace.Config{Lookup: p.s.Lookup, Commit: p.s.Commit, Log: log, Now: p.s.Now})
+	recorder := trace.New(trace.Config{Lookup: p.s.Lookup, Commit: p.s.Commit, Log: log})
 	p.change = func(c *Config) { c.Trace, c.MaxMessage = recorder, 100<<10 }
 	user := p.connect(Submission)
 	p.judge = junk.New(junk.Config{Lookup: p.s.Lookup, Log: log, Rspamd: rspamd.Listener.Addr().String(), Timeout: time.Minute})

@@ -125,17 +125,23 @@ func TestMemberForwardsButDoesNotReply(t *testing.T) {
 	}
 }
 
+// fullDisk has no space for one account.
+type fullDisk struct {
+	Deliverer
+	account mailstore.AccountID
+}
+
+func (d fullDisk) CheckReserve(_ context.Context, _ cluster.GroupID, id mailstore.AccountID) error {
+	if id == d.account {
+		return cluster.ErrNoSpace
+	}
+	return nil
+}
+
 // The client retries the deferred group, so bo must not get the message by his own address meanwhile.
 func TestDeferredGroupCausesNoDuplicate(t *testing.T) {
 	p := newGroupProvider(t)
-	p.change = func(c *Config) {
-		c.Reserve = func(_ context.Context, _ cluster.GroupID, id mailstore.AccountID) error {
-			if id == p.anna.ID() {
-				return cluster.ErrNoSpace
-			}
-			return nil
-		}
-	}
+	p.change = func(c *Config) { c.Deliverer = fullDisk{c.Deliverer, p.anna.ID()} }
 	const to = "<team@here.example>\nS: 452\nC: RCPT TO:<bo@here.example>"
 	p.connect(MX).talk(dialogue("<x@far.example>", to, "From: x@far.example", "451"))
 	p.inbox(p.bo, 0)

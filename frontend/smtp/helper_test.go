@@ -274,6 +274,8 @@ func (c *client) startTLS() tls.ConnectionState {
 	return tc.ConnectionState()
 }
 
+func (*world) CheckReserve(context.Context, cluster.GroupID, mailstore.AccountID) error { return nil }
+
 // discard stores nothing.
 type discard struct{ *world }
 

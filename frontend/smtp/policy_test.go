@@ -11,11 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/trace/maillog"
-	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -175,9 +173,7 @@ func TestMailLog(t *testing.T) {
 	log := maillog.New(&out, maillog.Pseudonymous, nil)
 	_, addr := start(t, &world{}, Submission, func(c *Config) {
 		c.MailLog = log
-		c.Reserve = func(_ context.Context, _ cluster.GroupID, a mailstore.AccountID) error {
-			return map[mailstore.AccountID]error{1: cluster.ErrNoSpace}[a]
-		}
+		c.Deliverer = fullDisk{c.Deliverer, 1}
 	})
 	c := greet(t, addr, Submission)
 	c.begin("")

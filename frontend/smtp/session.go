@@ -449,10 +449,8 @@ func (s *session) resolveRecipient(ctx context.Context, tx *transaction, r *rcpt
 
 // admitAccount defers a local recipient for which this node has no disk space or no time.
 func (s *session) admitAccount(ctx context.Context, tx *transaction, r *rcpt) error {
-	if tx.cfg.Reserve != nil {
-		if err := tx.cfg.Reserve(ctx, r.Group, r.Account); err != nil {
-			return err
-		}
+	if err := tx.cfg.Deliverer.CheckReserve(ctx, r.Group, r.Account); err != nil {
+		return err
 	}
 	return s.admitDelivery(tx, r)
 }

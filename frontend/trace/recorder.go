@@ -48,7 +48,6 @@ type Config struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
 	Log    *slog.Logger
-	Now    func() time.Time
 	Peers  cluster.Peers
 	Groups cluster.Groups
 }
@@ -57,6 +56,7 @@ type Config struct {
 // *Recorder records nothing.
 type Recorder struct {
 	cfg  Config
+	now  func() time.Time // the wall clock
 	wake job.Signal
 
 	// Only Step uses these two.
@@ -90,6 +90,7 @@ type source struct {
 func New(cfg Config) *Recorder {
 	r := &Recorder{
 		cfg:        cfg,
+		now:        cfg.Commit.Now,
 		wake:       job.NewSignal(),
 		pace:       rate.NewLimiter(1, 5),
 		committing: make(chan struct{}, 1),
@@ -119,7 +120,7 @@ func (r *Recorder) Record(e commit.Traced, network string) {
 	if e.Account == 0 && len(e.To) > 0 {
 		e.Account = r.findAccount(e.To[0])
 	}
-	now := r.cfg.Now()
+	now := r.now()
 	e.Time = now.UnixMilli()
 	e.To = slices.Clone(e.To)
 	shortenTexts(&e)
@@ -237,7 +238,7 @@ func (r *Recorder) Flush(ctx context.Context, withDrops bool) error {
 	r.op = commit.NewOp()
 	clear(r.mirrors)
 	if withDrops && r.dropped > 0 {
-		e := mailstore.TraceEvent{Time: r.cfg.Now().UnixMilli(), Outcome: mailstore.TraceDropped, Count: r.dropped}
+		e := mailstore.TraceEvent{Time: r.now().UnixMilli(), Outcome: mailstore.TraceDropped, Count: r.dropped}
 		// This ring of no account has nothing else, so no flood replaces the event.
 		r.batch = append(r.batch, commit.Traced{TraceEvent: e, Ring: mailstore.RingReceived})
 		r.dropped = 0

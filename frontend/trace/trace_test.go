@@ -34,7 +34,8 @@ func newRig(t *testing.T) *rig {
 	r.keep.Store(int64(week))
 	r.Stack = storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond, TraceFor: func() time.Duration { return time.Duration(r.keep.Load()) }})
 	start := r.Now() // the limits see a clock that stands still
-	r.recorder = New(Config{Lookup: r.Lookup, Commit: r.Commit, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return start }})
+	r.recorder = New(Config{Lookup: r.Lookup, Commit: r.Commit, Log: slog.New(slog.DiscardHandler)})
+	r.recorder.now = func() time.Time { return start }
 	r.anna, r.bo = r.Account("anna@example.org", "password"), r.Account("bo@example.org", "password")
 	return r
 }

@@ -23,7 +23,7 @@ func (s *Server) HandleSecure(prefix string, h http.Handler) {
 			w.Header().Set("Strict-Transport-Security", "max-age=31536000") // a year (RFC 6797)
 			h.ServeHTTP(w, r)
 		case r.Method == http.MethodGet && !isLoopback(r) && !isUnixSocket(r): // behind a proxy, a redirect could loop
-			host := cmp.Or(s.cfg.Provider().MailHost, s.cfg.Host)
+			host := cmp.Or(s.cfg.Settings().Provider.MailHost, s.cfg.Host)
 			http.Redirect(w, r, "https://"+host+r.URL.EscapedPath(), http.StatusFound)
 		default:
 			http.Error(w, "This page needs HTTPS. If the address begins with https, "+

@@ -40,19 +40,23 @@ type Challenges interface {
 // Ports are the ports that mail clients connect to. A service that is off has 0.
 type Ports struct{ IMAPS, IMAP, POP3S, POP3, Submissions, Submission, ManageSieve int }
 
+// Settings are the settings that can change while the server runs.
+type Settings struct {
+	Provider domain.Provider
+	// HasUserPage makes the first page link to the user's page, and HasSignUp also to the page for
+	// signing up.
+	HasUserPage, HasSignUp bool
+}
+
 // Config configures a Server.
 type Config struct {
-	// Provider returns the provider's current identity.
-	Provider func() domain.Provider
+	// Settings returns the settings in effect.
+	Settings func() Settings
 	// Host is the server of mail clients while the provider has no MailHost.
 	Host       string
 	Ports      Ports
 	TLS        *tls.Config
 	Challenges Challenges
-	// HasUserPage reports whether the first page links to the user's page.
-	HasUserPage func() bool
-	// HasSignUp, if set, reports whether it also links to the page for signing up.
-	HasSignUp func() bool
 	// BehindProxy trusts the X-Forwarded-For and X-Forwarded-Proto of requests from loopback.
 	BehindProxy bool
 	// ProxySocket means that the proxy comes through a unix socket, so loopback is not trusted.
@@ -158,7 +162,7 @@ func (s *Server) serveChallenge(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *Server) servePolicy(w http.ResponseWriter, r *http.Request) {
-	p := s.cfg.Provider()
+	p := s.cfg.Settings().Provider
 	if p.Domain == "" {
 		http.NotFound(w, r)
 		return

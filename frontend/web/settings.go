@@ -32,7 +32,7 @@ func (s *Server) describeSettings() settings {
 		all := []service{{implicit, "SSL"}, {starttls, "STARTTLS"}}
 		return slices.DeleteFunc(all, func(s service) bool { return s.port == 0 })
 	}
-	p, ports := s.cfg.Provider(), s.cfg.Ports
+	p, ports := s.cfg.Settings().Provider, s.cfg.Ports
 	domain := cmp.Or(p.Domain, s.cfg.Host)
 	return settings{
 		domain: html.EscapeString(domain),
@@ -177,10 +177,10 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 	page := userpage.FrontPage{
 		Brand:        s.cfg.Brand.ReadProvider(),
 		Settings:     s.DescribeClientSettings(),
-		LinksAccount: s.cfg.HasUserPage(),
+		LinksAccount: s.cfg.Settings().HasUserPage,
 	}
-	page.Brand.Name = page.Brand.ChooseName(cmp.Or(s.cfg.Provider().Domain, s.cfg.Host))
-	page.LinksSignUp = page.LinksAccount && s.cfg.HasSignUp != nil && s.cfg.HasSignUp()
+	page.Brand.Name = page.Brand.ChooseName(cmp.Or(s.cfg.Settings().Provider.Domain, s.cfg.Host))
+	page.LinksSignUp = page.LinksAccount && s.cfg.Settings().HasSignUp
 	text, err := page.FormatHTML()
 	if err != nil {
 		s.cfg.Log.Error("could not render the page with the mail settings", "err", err)

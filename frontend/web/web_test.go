@@ -31,13 +31,14 @@ func (oneChallenge) AnswerALPN(context.Context, string) (*tls.Certificate, error
 
 func newServer() *Server {
 	return New(Config{
-		Provider: func() domain.Provider {
-			return domain.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
+		Settings: func() Settings {
+			provider := domain.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
+			return Settings{Provider: provider, HasUserPage: true}
 		},
 		Brand: func() brand.Provider {
 			return brand.Provider{Name: `<Blåbär> & "Co" 100%s`, TermsURL: "https://example.net/terms?a=b&c='d'"}
 		},
-		Ports: Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190}, HasUserPage: func() bool { return true },
+		Ports:      Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190},
 		Challenges: oneChallenge{}, Log: slog.New(slog.DiscardHandler),
 	})
 }
@@ -62,7 +63,7 @@ func TestDocuments(t *testing.T) {
 			t.Errorf("%s: %v", c.target, w.Header())
 		}
 	}
-	policy, _ := s.cfg.Provider().FormatPolicy()
+	policy, _ := s.cfg.Settings().Provider.FormatPolicy()
 	for target, want := range map[string]string{
 		"/.well-known/mta-sts.txt": policy, "/.well-known/acme-challenge/token": "token.key",
 		"/.well-known/acme-challenge/other": "404 page not found\n", "/other": "404 page not found\n",

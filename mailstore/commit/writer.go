@@ -240,3 +240,6 @@ func (sp *spread) waitMajority(ctx context.Context) error {
 	}
 	return nil
 }
+
+// Now returns the time of this node's wall clock.
+func (w *Writer) Now() time.Time { return w.cfg.Now() }

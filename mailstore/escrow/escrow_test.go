@@ -19,6 +19,8 @@ import (
 	"altmail.se/altmail/cluster/testkit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // world is a member that keeps the key of a node, and that node's receipt.
@@ -56,8 +58,10 @@ func (w *world) dial(ctx context.Context, addr, proto string, _ [32]byte, cert *
 	if proto != Proto || len(cert.Certificate) != 1 {
 		w.t.Errorf("asked by %s with %d certificates", proto, len(cert.Certificate))
 	}
+	store := storetest.New(w.t)
+	testkit.NoError(w.t, commit.SetRecord(ctx, store.Commit, Record, w.list))
 	s := NewServer(Config{
-		Deposits: func() ([]Deposit, error) { return w.list, nil },
+		Lookup: store.Lookup,
 		Member: func(id cluster.NodeID) (string, string, bool) {
 			return "n3", w.member, id == cluster.NodeID{3} && w.member != ""
 		},

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // Proto is the protocol's name in the handshake (ALPN, RFC 7301). Frozen.
@@ -31,9 +32,9 @@ type answer struct {
 
 // Config configures a Server; all fields but LastAddress are needed.
 type Config struct {
-	// Deposits returns the value of Record as this node has it. It must not need
-	// a majority: after a loss of power the first node up serves the second.
-	Deposits func() ([]Deposit, error)
+	// Lookup has the deposits. They are read without a majority: after a loss of
+	// power the first node up serves the second.
+	Lookup *lookup.Reader
 	// Member returns name and address of a node that is a member now.
 	Member func(cluster.NodeID) (name, addr string, ok bool)
 	// LastAddress returns the IP address and port at which a member last proved its identity. It
@@ -52,7 +53,7 @@ func NewServer(c Config) *Server { return &Server{c} }
 
 // findKey returns the unlock key and node that belong to a guest's public key.
 func (s *Server) findKey(spki []byte) (h Deposit, name, addr string, err error) {
-	list, err := s.c.Deposits()
+	list, err := lookup.ReadRecord[[]Deposit](s.c.Lookup, Record)
 	if err != nil {
 		return h, "", "", err
 	}

@@ -75,6 +75,9 @@ func (r *Reader) Time(g cluster.GroupID) uint64 {
 	return 0
 }
 
+// ClusterTime returns the cluster's time, which ignores clock jumps (H21).
+func (r *Reader) ClusterTime() time.Time { return r.cfg.Groups.ClusterTime() }
+
 // Entry returns an unfinished entry from this node's state, or ErrNoEntry.
 func (r *Reader) Entry(ctx context.Context, g cluster.GroupID, id mailstore.EntryID) (*Entry, error) {
 	m, err := r.mailState(g)

@@ -41,10 +41,9 @@ type Config struct {
 	VerifyState func(context.Context, cluster.GroupID) error
 	// EraseWithin returns the current value of store.erase_within.
 	EraseWithin func() time.Duration
-	// Now measures waits, and ClusterTime the age of mail and records. ClusterTime ignores clock
-	// jumps (H21).
-	Now, ClusterTime func() time.Time
-	Log              *slog.Logger
+	// Now measures waits. The age of mail and records is measured by the cluster's time.
+	Now func() time.Time
+	Log *slog.Logger
 }
 
 // Manager is a node's part in offloading. It is the body store as package lookup and package

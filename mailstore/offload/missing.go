@@ -325,7 +325,7 @@ func (m *Manager) requestSweep(ctx context.Context, g cluster.GroupID) error {
 	if r.MoreMissing == 0 {
 		return nil
 	}
-	return m.changeSettings(ctx, &s, func(s *Settings) { s.SweepAfter = m.cfg.ClusterTime().UnixMilli() })
+	return m.changeSettings(ctx, &s, func(s *Settings) { s.SweepAfter = m.cfg.Groups.ClusterTime().UnixMilli() })
 }
 
 // DeclareLost records that an offloaded body is lost, which only the operator may decide (O8).

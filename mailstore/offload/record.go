@@ -136,7 +136,7 @@ func (m *Manager) changeReport(ctx context.Context, s *Settings, g cluster.Group
 		}
 		r.startFor(s)
 		if r.Began == 0 {
-			r.Began = m.cfg.ClusterTime().UnixMilli()
+			r.Began = m.cfg.Groups.ClusterTime().UnixMilli()
 		}
 		edit(r)
 		return nil

@@ -112,7 +112,7 @@ func (m *Manager) Attach(ctx context.Context, c Change) error {
 		}
 		return m.applyChange(ctx, &was, c, false)
 	}
-	s, err := NewSettings(ctx, c, was.Generation, m.cfg.ClusterTime())
+	s, err := NewSettings(ctx, c, was.Generation, m.cfg.Groups.ClusterTime())
 	if err != nil {
 		return err
 	}
@@ -146,8 +146,8 @@ func (m *Manager) applyChange(ctx context.Context, was *Settings, c Change, deta
 	}
 	return m.changeSettings(ctx, was, func(now *Settings) {
 		if s.Address != was.Address || detaching != was.Detaching {
-			now.raiseGeneration(m.cfg.ClusterTime())
-			now.SweepAfter = m.cfg.ClusterTime().UnixMilli()
+			now.raiseGeneration(m.cfg.Groups.ClusterTime())
+			now.SweepAfter = m.cfg.Groups.ClusterTime().UnixMilli()
 		}
 		now.Address = s.Address
 		now.Keys = s.Keys
@@ -196,12 +196,12 @@ func (m *Manager) TakeOwnership(ctx context.Context) error {
 		return fmt.Errorf("%w %s: %w", ErrUnsuitable, f.at.Name, err)
 	}
 	return m.changeSettings(ctx, &s, func(s *Settings) {
-		s.raiseGeneration(m.cfg.ClusterTime())
+		s.raiseGeneration(m.cfg.Groups.ClusterTime())
 		s.Floor = s.findHighest(listed)
 		s.Recovered = false
 		s.Foreign = false
 		s.Marks = []Mark{{s.Floor + 1, newRandom()}}
-		s.SweepAfter = m.cfg.ClusterTime().UnixMilli()
+		s.SweepAfter = m.cfg.Groups.ClusterTime().UnixMilli()
 	})
 }
 
@@ -235,7 +235,7 @@ func (m *Manager) Detach(ctx context.Context, keepObjects bool) error {
 		return err
 	}
 	return m.changeSettings(ctx, &s, func(s *Settings) {
-		s.raiseGeneration(m.cfg.ClusterTime())
+		s.raiseGeneration(m.cfg.Groups.ClusterTime())
 		s.Detaching, s.KeepObjects = true, keepObjects
 	})
 }

@@ -172,7 +172,7 @@ func (m *Manager) FindOldestDead() (oldest time.Time, err error) {
 	if !s.IsAttached() {
 		return time.Time{}, nil
 	}
-	oldest = m.cfg.ClusterTime()
+	oldest = m.cfg.Groups.ClusterTime()
 	for _, g := range m.cfg.Groups.Mail() {
 		r, err := m.readReport(&s, g)
 		if err != nil {
@@ -255,7 +255,7 @@ func (m *Manager) ListWarnings() (out []condition.Condition) {
 	if len(out) > 0 || deadErr != nil {
 		return out
 	}
-	if m.cfg.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
+	if m.cfg.Groups.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
 		out = append(out, erasureLate.New("",
 			"deleted mail may have stayed in the bucket for longer than store.erase_within; altmail bucket status shows the last sweeps"))
 	}

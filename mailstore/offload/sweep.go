@@ -108,7 +108,7 @@ func (w *sweeper) isSweepDue(s *Settings) (bool, error) {
 		return true, nil
 	}
 	last := time.UnixMilli(max(r.Swept, s.Attached))
-	return w.cfg.ClusterTime().Sub(last).Abs() >= w.cfg.EraseWithin()/sweepsPerErasure, nil
+	return w.cfg.Groups.ClusterTime().Sub(last).Abs() >= w.cfg.EraseWithin()/sweepsPerErasure, nil
 }
 
 // continueSweep lists one page, deletes one batch or ends the sweep.
@@ -117,7 +117,7 @@ func (w *sweeper) continueSweep(ctx context.Context, s *Settings, f *Folder) (mo
 		if due, err := w.isSweepDue(s); !due {
 			return false, err
 		}
-		w.sweep = &sweep{began: w.cfg.ClusterTime()}
+		w.sweep = &sweep{began: w.cfg.Groups.ClusterTime()}
 	}
 	p := w.sweep
 	switch {

@@ -133,7 +133,7 @@ func reduceAge(age time.Duration, disks []body.Usage) time.Duration {
 
 func (v *mover) beginPass(ctx context.Context, s *Settings) error {
 	age := reduceAge(time.Duration(s.After)*time.Second, v.measureDisks(ctx))
-	before := v.cfg.ClusterTime().Add(-age)
+	before := v.cfg.Groups.ClusterTime().Add(-age)
 	r := v.mail.Read()
 	queued, err := listQueuedBodies(r)
 	if err := errors.Join(err, r.Close()); err != nil {

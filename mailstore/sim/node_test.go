@@ -522,6 +522,8 @@ func (groups) Mail() []cluster.GroupID { return []cluster.GroupID{mailGroup} }
 
 func (g groups) Others(id cluster.GroupID) []cluster.NodeID { return g.p.others(id) }
 
+func (g groups) ClusterTime() time.Time { return time.Now() }
+
 func (g groups) Voters(id cluster.GroupID) cluster.Voters { return g.p.listVoters(id) }
 
 // still is the directory: the same on every node. While the image is made it

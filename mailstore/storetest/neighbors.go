@@ -1,6 +1,10 @@
 package storetest
 
-import "altmail.se/altmail/cluster"
+import (
+	"time"
+
+	"altmail.se/altmail/cluster"
+)
 
 // Neighbors is the cluster.Groups of a node among others, which exist only in a test. It passes
 // what its fields do not answer to Groups, which may be nil if nothing else is asked.
@@ -10,6 +14,16 @@ type Neighbors struct {
 	Nodes []cluster.NodeID
 	// Leads, if set, reports whether this node leads the groups.
 	Leads func() bool
+	// Clock, if set, returns the cluster's time.
+	Clock func() time.Time
+}
+
+// ClusterTime implements cluster.Groups.
+func (n *Neighbors) ClusterTime() time.Time {
+	if n.Clock != nil {
+		return n.Clock()
+	}
+	return n.Groups.ClusterTime()
 }
 
 // Others implements cluster.Groups.

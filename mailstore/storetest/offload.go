@@ -24,7 +24,6 @@ func (s *Stack) OffloadConfig() offload.Config {
 		VerifyState: func(context.Context, cluster.GroupID) error { return nil },
 		EraseWithin: func() time.Duration { return EraseWithin },
 		Now:         s.Now,
-		ClusterTime: s.Now,
 		Log:         slog.New(slog.DiscardHandler),
 	}
 }

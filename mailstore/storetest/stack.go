@@ -306,6 +306,9 @@ func (s *Stack) Others(cluster.GroupID) []cluster.NodeID { return nil }
 // Voters implements cluster.Groups.
 func (s *Stack) Voters(cluster.GroupID) cluster.Voters { return cluster.Voters{HasSelf: true} }
 
+// ClusterTime implements cluster.Groups.
+func (s *Stack) ClusterTime() time.Time { return s.Now() }
+
 // RaiseLevel raises all groups to a feature level, as the end of an upgrade does.
 func (s *Stack) RaiseLevel(level uint32) {
 	s.t.Helper()

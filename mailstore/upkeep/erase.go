@@ -53,7 +53,7 @@ func (r *Runner) findDeadRows() (string, error) {
 	if err := r.States.CheckArrived(); err != nil {
 		return "", err
 	}
-	return findOverdueRows(r.States, r.ClusterTime(), r.TraceFor())
+	return findOverdueRows(r.States, r.Node.ClusterTime(), r.Commit.TraceFor())
 }
 
 // eraseLogs rotates the log key, renews the journal and destroys unused log keys. Like
@@ -68,7 +68,7 @@ func (r *Runner) eraseLogs(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := rotateLog(r.Ring, r.Now(), r.oldestLogKey); err != nil {
+	if err := rotateLog(r.Ring, r.Commit.Now(), r.oldestLogKey); err != nil {
 		return err
 	}
 	// What was moved aside as damaged must be erased too.
@@ -80,7 +80,7 @@ func (r *Runner) eraseFiles(ctx context.Context) error {
 	if err := r.States.CheckArrived(); err != nil {
 		return err
 	}
-	begun := r.Now()
+	begun := r.Commit.Now()
 	files := []rewritten{
 		{r.Dirs.State, r.DB.Compact},
 		{r.Dirs.Search, func(ctx context.Context) error { return renewIndex(ctx, r.Ring, r.Search) }},
@@ -88,7 +88,7 @@ func (r *Runner) eraseFiles(ctx context.Context) error {
 	if err := rotateFiles(ctx, r.Ring, r.filesSince(), files); err != nil {
 		return err
 	}
-	r.Log.Info("file key changed, state and search index rewritten", "took", r.Now().Sub(begun))
+	r.Log.Info("file key changed, state and search index rewritten", "took", r.Commit.Now().Sub(begun))
 	return nil
 }
 

@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -119,9 +120,9 @@ func TestChoreClockWasAhead(t *testing.T) {
 	defer ring.Close()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		r := &Runner{Ring: ring, Now: time.Now}
+		r := &Runner{Ring: ring, Commit: commit.New(commit.Config{})}
 		var wg sync.WaitGroup
-		testkit.NoError(t, putTime(ring, journalFact, r.Now().AddDate(1, 0, 0)))
+		testkit.NoError(t, putTime(ring, journalFact, r.Commit.Now().AddDate(1, 0, 0)))
 		done := 0
 		wg.Go(func() {
 			step := r.scheduleTask(journalFact, func() time.Duration { return time.Hour }, func(context.Context) error { done++; return nil })

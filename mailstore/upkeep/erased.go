@@ -68,7 +68,7 @@ func noteKey(ring *keyring.Ring, fact string, e keyring.Epoch, since time.Time, 
 func (r *Runner) filesSince() time.Time {
 	at, ok := factTime(r.Ring, filesFact)
 	if !ok {
-		at = r.Now()
+		at = r.Commit.Now()
 	}
 	if s := r.searchSince(); s.Before(at) {
 		at = s
@@ -79,7 +79,7 @@ func (r *Runner) filesSince() time.Time {
 // findCompared is Indexer.Compared by the Runner's clock, which all other parts use.
 func (r *Runner) findCompared() (time.Time, bool) {
 	at, ok := r.Indexer.Compared()
-	return r.Now().Add(-time.Since(at)), ok
+	return r.Commit.Now().Add(-time.Since(at)), ok
 }
 
 func (r *Runner) searchSince() time.Time {
@@ -89,7 +89,7 @@ func (r *Runner) searchSince() time.Time {
 	if at, ok := factTime(r.Ring, searchFact); ok {
 		return at
 	}
-	return r.Now() // a node that has just begun
+	return r.Commit.Now() // a node that has just begun
 }
 
 // The parts of a node's disk that may contain deleted data.
@@ -115,7 +115,7 @@ type DeadPart struct {
 // remain there. With look, it also checks the key of every file, looks up every
 // body in the state and lists the bucket, instead of trusting the recorded times alone.
 func (r *Runner) ListDead(ctx context.Context, look bool) ([]DeadPart, error) {
-	now := r.Now()
+	now := r.Commit.Now()
 	within := r.EraseWithin()
 	rows, err := r.findRowsSince(look)
 	if err != nil {
@@ -193,7 +193,7 @@ func (r *Runner) findBucketSince(ctx context.Context, look bool) (time.Time, err
 			return time.Time{}, nil
 		}
 	}
-	return r.Now().Add(swept.Sub(r.ClusterTime())), nil
+	return r.Commit.Now().Add(swept.Sub(r.Node.ClusterTime())), nil
 }
 
 // findRowsSince returns when the state last had no row that should be gone, or zero if look

@@ -40,10 +40,6 @@ type Runner struct {
 	CacheBytes int64
 	// EraseWithin returns the current value of store.erase_within.
 	EraseWithin func() time.Duration
-	// ClusterTime is the time by which rows expire; it ignores clock jumps (H21). TraceFor is how
-	// long events are kept.
-	ClusterTime func() time.Time
-	TraceFor    func() time.Duration
 	Ring        *keyring.Ring
 	Lookup      *lookup.Reader
 	Commit      *commit.Writer
@@ -57,7 +53,6 @@ type Runner struct {
 	Indexer     *search.Indexer
 	Mail        search.Mail // the messages that Search covers
 	Log         *slog.Logger
-	Now         func() time.Time
 
 	scrubbing sync.Mutex // one scrub of a state and log at a time
 	limits    limits
@@ -120,14 +115,14 @@ func (r *Runner) scheduleTask(fact string, period func() time.Duration, do func(
 func (r *Runner) measureWait(fact string) (time.Duration, error) {
 	last, ok := factTime(r.Ring, fact)
 	if !ok { // the first period begins now
-		return 0, putTime(r.Ring, fact, r.Now())
+		return 0, putTime(r.Ring, fact, r.Commit.Now())
 	}
-	return max(r.Now().Sub(last), 0), nil // the clock may have been ahead then
+	return max(r.Commit.Now().Sub(last), 0), nil // the clock may have been ahead then
 }
 
 // runTask runs a task once. If it succeeds, it saves when the task began.
 func (r *Runner) runTask(ctx context.Context, fact string, do func(context.Context) error) error {
-	begun := r.Now()
+	begun := r.Commit.Now()
 	if err := r.limits.timeTask(fact, func() error { return do(ctx) }); err != nil {
 		return err
 	}

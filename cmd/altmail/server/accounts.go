@@ -32,20 +32,24 @@ type rules struct {
 	recorder  *access.Recorder // of logins
 }
 
-// createRules creates the rules for domains, accounts and logins.
-func (n *Node) createRules() error {
+// createDomains creates the rules for domains. The certificates and the publisher add themselves.
+func (n *Node) createDomains() error {
 	n.domains = &domain.Service{
-		Lookup:       n.lookup,
-		Commit:       n.commit,
-		NewDKIM:      n.newDKIMPair,
-		Resolver:     n.freshResolver,
-		Log:          n.log,
-		Provider:     n.describeProvider,
-		Certificates: n.acme.DescribeForDNS,
-		StolenEpoch:  n.newMemberStore().FindStolenEpoch,
-		Members:      n.listPublicMembers,
-		DNS:          n.readDNSSettings,
+		Lookup:      n.lookup,
+		Commit:      n.commit,
+		NewDKIM:     n.newDKIMPair,
+		Resolver:    n.freshResolver,
+		Log:         n.log,
+		Provider:    n.describeProvider,
+		StolenEpoch: n.newMemberStore().FindStolenEpoch,
+		Members:     n.listPublicMembers,
+		DNS:         n.readDNSSettings,
 	}
+	return nil
+}
+
+// createRules creates the rules for accounts and logins.
+func (n *Node) createRules() error {
 	n.dnsCheck = &domain.Monitor{Service: n.domains}
 	n.courier = &alert.Courier{
 		Lookup:  n.lookup,
@@ -68,7 +72,6 @@ func (n *Node) createRules() error {
 		Sieve:   n.sender.sieve,
 		Keys:    n.sender.keys,
 		Queue:   n.sender.runner,
-		Alert:   n.alertContact,
 		Settings: provision.Settings{
 			Policy:     n.readAccountPolicy,
 			SyncPolicy: n.settings.Sync,
@@ -76,7 +79,8 @@ func (n *Node) createRules() error {
 			WallClock:  n.clock.now,
 		},
 	})
-	n.access = access.New(n.provision, n.auth, n.clusterTime)
+	n.provision.Notifier.Alert = n.alertContact
+	n.access = access.New(n.provision, n.auth)
 	n.billing = billing.New(n.provision, n.clock.now)
 	n.exporter = export.New(n.provision, n.access, n.conns.Fair)
 	n.sweeper = sweep.New(n.provision, n.billing)
@@ -129,7 +133,7 @@ func (n *Node) readAccountPolicy() provision.Policy {
 // readAccountClock returns the time for the steps of accounts, and the cluster's incarnation.
 func (n *Node) readAccountClock() (time.Time, string) {
 	// A clock that is behind would shorten the waits that begin now.
-	now := max(n.clusterTime().UnixMilli(), int64(n.lookup.Time(cluster.Directory)))
+	now := max(n.node.ClusterTime().UnixMilli(), int64(n.lookup.Time(cluster.Directory)))
 	return time.UnixMilli(now), n.local.Identity().Cluster
 }
 

@@ -36,14 +36,12 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 			return m, ok
 		},
 		FindBody: n.states.FindBody,
-		Complete: n.bodies.Complete,
 		Entries:  n.node.Entries,
 		Members: func() wire.Members {
 			return locateMembers(n.local.Identity().Peers, n.currentConfig().Provider.Host())
 		},
 		Directory: dir,
 		Log:       n.log,
-		Now:       n.clusterTime,
 		Pulls:     n.pulls,
 		Audit: func(ctx context.Context, name string, begins bool) error {
 			e := audit.Event{Who: audit.Who{Grant: name}, Verb: "backup pull"}

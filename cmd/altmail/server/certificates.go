@@ -18,7 +18,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/domain/acme"
-	"altmail.se/altmail/frontend/domain/zone"
 )
 
 // certificates has the certificates that clients are shown.
@@ -61,8 +60,7 @@ func (n *Node) createCertificates() error {
 		Settings:      n.readACMESettings,
 		Describe:      func() acme.Node { return n.describeForACME(addresses) },
 		Members:       n.listAliveMembers,
-		StolenEpoch:   n.newMemberStore().FindStolenEpoch,
-		DNS:           n.newZoneClient,
+		Domains:       n.domains,
 		IsTLSAPending: n.isTLSAPending,
 		Dial:          n.dialAuthority,
 		Roots:         func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },
@@ -71,6 +69,7 @@ func (n *Node) createCertificates() error {
 		return err
 	}
 	n.cert.Choose = n.acme.ChooseCertificate
+	n.domains.Certificates = n.acme.DescribeForDNS
 	return nil
 }
 
@@ -111,14 +110,6 @@ func (n *Node) listAliveMembers() (map[string]bool, error) {
 		alive[m.ID.String()] = m.ID == n.port.Self() || time.Since(n.port.Peer(m.ID).LastContact) < aliveWithin
 	}
 	return alive, nil
-}
-
-func (n *Node) newZoneClient() (zone.Client, error) {
-	resolver, err := n.freshResolver()
-	if err != nil {
-		return zone.Client{}, err
-	}
-	return zone.Client{Resolver: resolver, Forbidden: n.sender.client.Load().Forbidden}, nil
 }
 
 // mailCertificate returns what mail clients are shown: the configured

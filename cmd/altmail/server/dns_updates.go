@@ -27,11 +27,9 @@ func (n *Node) createPublisher() error {
 		Log:             n.log,
 		Peers:           n.port,
 		Groups:          n.node,
-		Incarnation:     func() string { return n.local.Identity().Cluster },
-		Now:             n.clusterTime,
+		Incarnation:     n.local.Identity().Cluster,
 		CertificateKeys: n.acme.DescribeKeys,
 		Dial:            n.dialAddress,
-		DNS:             n.newZoneClient,
 	})
 	n.domains.Publisher = n.publisher
 	return nil

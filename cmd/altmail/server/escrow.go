@@ -8,15 +8,12 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/mailstore/escrow"
-	"altmail.se/altmail/mailstore/lookup"
 )
 
 // newEscrow creates the server that gives other members their unlock keys.
 func (n *Node) newEscrow() *escrow.Server {
 	return escrow.NewServer(escrow.Config{
-		Deposits: func() ([]escrow.Deposit, error) {
-			return lookup.ReadRecord[[]escrow.Deposit](n.lookup, escrow.Record)
-		},
+		Lookup:      n.lookup,
 		Member:      n.unlock.FindMember,
 		LastAddress: n.findLastAddress,
 		Released:    func(name string) { n.bg.Go(func() { n.unlock.RecordRelease(n.ctx, name) }) },

@@ -141,15 +141,6 @@ func groupTuning(cfg *config.Config) group.Tuning {
 	}
 }
 
-// clusterTime returns the wall clock's time, unless that has jumped ahead of the directory's entry
-// time. So a clock jump expires nothing (H21).
-func (n *Node) clusterTime() time.Time {
-	if r, ok := n.node.Replica(cluster.Directory); ok {
-		return r.Now()
-	}
-	return n.clock.now()
-}
-
 // listOthers and listVoters let the body store ask n.node, which is created after it.
 func (n *Node) listOthers(g cluster.GroupID) []cluster.NodeID { return n.node.Others(g) }
 

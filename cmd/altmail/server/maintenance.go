@@ -44,9 +44,6 @@ func (n *Node) createMaintenance() error {
 		Mail:        n.lookup.Indexed(fulltext.Extract),
 		Log:         n.log,
 		EraseWithin: n.eraseWithin,
-		Now:         n.clock.now,
-		ClusterTime: n.clusterTime,
-		TraceFor:    n.traceFor,
 	}
 	return nil
 }

@@ -121,6 +121,7 @@ func (n *Node) assemble(mailLog io.Writer) error {
 		n.createMembership,
 		n.connectSettings,
 		n.createKeyServices,
+		n.createDomains,
 		n.createCertificates,
 		func() error { return n.createLogins(mailLog) },
 		n.createSessions,
@@ -170,7 +171,6 @@ func (n *Node) createMailAPI() error {
 		VerifyState: n.verifyState,
 		EraseWithin: n.eraseWithin,
 		Now:         time.Now,
-		ClusterTime: n.clusterTime,
 		Log:         n.log,
 	})
 	n.lookup = lookup.New(lookup.Config{
@@ -196,7 +196,7 @@ func (n *Node) createMailAPI() error {
 		Now:          n.clock.now,
 		SealedMemory: n.cfg.Limits.ScaleMemoryInFlight(),
 		AccountLimit: n.bodies.AccountLimit,
-		TraceFor:     n.traceFor,
+		TraceFor:     func() time.Duration { return n.currentConfig().TraceFor() },
 		NodeName:     n.cfg.Name,
 		Admit:        n.brake.AdmitCommand,
 	})
@@ -205,7 +205,6 @@ func (n *Node) createMailAPI() error {
 		Lookup: n.lookup,
 		Commit: n.commit,
 		Log:    n.log,
-		Now:    n.clock.now,
 		Peers:  n.port,
 		Groups: n.node,
 	})
@@ -294,7 +293,7 @@ func (n *Node) createKeyServices() error {
 		Groups:  n.node,
 		Local:   n.unlock.Describe,
 	})
-	n.pulls = &source.PullLog{Lookup: n.lookup, Commit: n.commit, Groups: n.node, Log: n.log, Now: n.clusterTime}
+	n.pulls = &source.PullLog{Lookup: n.lookup, Commit: n.commit, Groups: n.node, Log: n.log}
 	n.backup = n.newBackup(id, n.states.Directory())
 	n.escrow = n.newEscrow()
 	return nil

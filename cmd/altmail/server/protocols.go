@@ -225,7 +225,6 @@ func (n *Node) newSMTPServer(service smtpService, memory *membudget.Budget, outb
 		Outbound:   outbound,
 		Sieve:      n.sender.sieve,
 		Fair:       n.conns.Fair,
-		Reserve:    n.commit.CheckReserve,
 		Lookup:     n.lookup,
 		MemberHost: n.isMemberHost,
 	}

@@ -20,11 +20,11 @@ func (n *Node) reportConfig(enabled func(*config.Config) bool) report.Config {
 	outbox := report.Outbox{Lookup: n.lookup, Commit: n.commit, Keys: n.sender.keys, Queue: n.sender.runner}
 	return report.Config{
 		Store:   domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring},
+		Groups:  n.node,
 		Log:     n.log,
 		Cluster: n.local.Identity().Cluster,
 		Leader:  func() bool { return enabled(n.currentConfig()) && n.leadsDirectory() },
 		Send:    outbox.SendReport,
-		Now:     n.clusterTime,
 	}
 }
 

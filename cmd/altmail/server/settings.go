@@ -21,8 +21,7 @@ func (n *Node) connectSettings() error {
 	m.Lookup = n.lookup
 	m.Commit = n.commit
 	m.Audit = n.audit
-	m.Reports = n.members.Reports
-	m.Members = n.members.Store.Nodes
+	m.Members = n.members
 	m.Directory = n.newSMTPDirectory()
 	m.Log = n.log
 	m.Follow(func(cfg *config.Config) error {

@@ -8,8 +8,6 @@ import (
 // traceFlushTime is how long a stopping node tries to commit its last refusals.
 const traceFlushTime = 2 * time.Second
 
-func (n *Node) traceFor() time.Duration { return n.currentConfig().TraceFor() }
-
 // flushTrace must precede the end of the groups.
 func (n *Node) flushTrace(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), traceFlushTime)

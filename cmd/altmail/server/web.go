@@ -11,11 +11,9 @@ import (
 func (n *Node) addWebListeners() {
 	isSocket := func(addr string) bool { return strings.HasPrefix(addr, "unix:") }
 	n.web = web.New(web.Config{
-		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage },
-		HasSignUp:   func() bool { return n.currentConfig().Accounts.SignUp },
+		Settings:    n.readWebSettings,
 		BehindProxy: n.cfg.Web.BehindProxy,
 		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, isSocket),
-		Provider:    n.describeProvider,
 		Brand:       n.describeBrand,
 		Host:        n.cfg.Host(),
 		TLS:         n.cert.TLSConfig(),
@@ -35,4 +33,9 @@ func (n *Node) addWebListeners() {
 		listener{name: "web", addrs: n.cfg.Web.Listen, serve: n.web.ServeTLS, shutdown: n.web.Shutdown},
 		listener{name: "web.plain", addrs: n.cfg.Web.Plain, serve: n.web.ServePlain},
 	)
+}
+
+func (n *Node) readWebSettings() web.Settings {
+	c := n.currentConfig()
+	return web.Settings{Provider: n.describeProvider(), HasUserPage: c.Provider.UserPage, HasSignUp: c.Accounts.SignUp}
 }

@@ -24,7 +24,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/host/job"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/domain/zone"
+	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -69,11 +69,9 @@ type Config struct {
 	// Members returns the id of each member, and whether this node hears from it.
 	Members func() (map[string]bool, error)
 	Groups  cluster.Groups
-	// StolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
-	StolenEpoch func() (uint32, error)
+	// Domains reports the theft of a node, and asks name servers.
+	Domains *domain.Service
 
-	// DNS returns the client for name servers.
-	DNS func() (zone.Client, error)
 	// IsTLSAPending, if set, reports whether the cluster is still publishing the record of a key.
 	IsTLSAPending func(ctx context.Context, digest []byte) (bool, error)
 	// Dial connects to the authority, and Roots returns its trust anchors, or nil for the system's.

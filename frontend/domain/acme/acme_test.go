@@ -31,7 +31,6 @@ import (
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/domain/acme/acmetest"
-	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -89,16 +88,18 @@ func newWorld(t *testing.T, plain bool) *world {
 			return n
 		},
 		Members:       func() (map[string]bool, error) { return map[string]bool{"a": true}, nil },
-		StolenEpoch:   func() (uint32, error) { return w.stolen.Load(), nil },
 		IsTLSAPending: func(context.Context, []byte) (bool, error) { return w.pending.Add(-1) >= 0, nil },
-		DNS: func() (zone.Client, error) {
-			r, err := dns.New(w.dns.Addr)
-			return zone.Client{Resolver: r, Forbidden: func(a netip.Addr) bool { return !a.IsLoopback() }}, err
+		Domains: &domain.Service{
+			StolenEpoch: func() (uint32, error) { return w.stolen.Load(), nil },
+			Resolver:    func() (*dns.Resolver, error) { return dns.New(w.dns.Addr) },
+			DNS: func() domain.DNSSettings {
+				return domain.DNSSettings{Forbidden: func(a netip.Addr) bool { return !a.IsLoopback() }}
+			},
 		},
 		Dial: new(net.Dialer).DialContext, Roots: func() (*x509.CertPool, error) { return roots, nil },
 	})
 	testkit.NoError(t, err)
-	server := web.New(web.Config{Provider: func() domain.Provider { return domain.Provider{} }, TLS: &tls.Config{}, Challenges: w.Manager, Log: log})
+	server := web.New(web.Config{Settings: func() web.Settings { return web.Settings{} }, TLS: &tls.Config{}, Challenges: w.Manager, Log: log})
 	var wg sync.WaitGroup
 	if plain {
 		wg.Go(func() { _ = server.ServePlain(listeners[0]) }) // a failure fails the orders

@@ -208,7 +208,7 @@ func (m *Manager) ensureKeys(ctx context.Context) (state, error) {
 	if err != nil {
 		return state{}, err
 	}
-	stolen, err := m.cfg.StolenEpoch()
+	stolen, err := m.cfg.Domains.FindTheft()
 	if err != nil {
 		return state{}, err
 	}

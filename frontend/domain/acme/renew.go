@@ -178,7 +178,7 @@ const lookupFails = "the DNS lookup of the name fails"
 func (l *leader) checkDNS(name string, v survey) string {
 	ctx, cancel := context.WithTimeout(l.ctx, 30*time.Second)
 	defer cancel()
-	client, err := l.cfg.DNS()
+	client, err := l.cfg.Domains.NewZoneClient()
 	if err != nil {
 		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
 		return lookupFails

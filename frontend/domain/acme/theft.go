@@ -125,7 +125,7 @@ func (l *leader) switchKey(st state) error {
 func (l *leader) checkTLSA(next []byte) (wait time.Duration, ready bool, err error) {
 	ctx, cancel := context.WithTimeout(l.ctx, proofTime)
 	defer cancel()
-	client, err := l.cfg.DNS()
+	client, err := l.cfg.Domains.NewZoneClient()
 	if err != nil {
 		return 0, false, err
 	}

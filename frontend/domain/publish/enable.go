@@ -85,7 +85,7 @@ func (p *Publisher) applyRequest(old state, r Request) (next state, err error) {
 		Primary:     old.Primary,
 		Key:         old.Key,
 		NoTLSA:      old.NoTLSA,
-		Incarnation: p.cfg.Incarnation(),
+		Incarnation: p.cfg.Incarnation,
 		Domain:      provider.Domain,
 		MailHost:    provider.MailHost,
 	}

@@ -120,7 +120,6 @@ type world struct {
 	members      []domain.Member
 	report       failover.Report
 	certificates domain.Certificates
-	incarnation  string
 	theft        uint32
 	isDeposed    bool
 	isCutOff     bool // from the primary
@@ -162,9 +161,10 @@ func (w *world) dialFromLeader(ctx context.Context, a netip.AddrPort) (net.Conn,
 var generatePair = sync.OnceValues(func() (*sign.Pair, error) { return sign.NewPair(time.Now()) })
 
 func newWorld(t *testing.T) *world {
-	w := &world{t: t, store: storetest.New(t), secondary: dnstest.Start(t, ""), incarnation: "first", now: time.Unix(1e9, 0)}
+	w := &world{t: t, store: storetest.New(t), secondary: dnstest.Start(t, ""), now: time.Unix(1e9, 0)}
 	w.provider = domain.Provider{Domain: provider, MailHost: mailHost, MTASTS: "enforce"}
 	w.groups = storetest.Neighbors{Groups: w.store, Leads: func() bool { return !w.isDeposed }}
+	w.groups.Clock = func() time.Time { return w.now }
 	w.report.Health = map[string]failover.Health{}
 	isForbidden := func(a netip.Addr) bool { return !a.IsLoopback() }
 	domains := &domain.Service{
@@ -181,16 +181,11 @@ func newWorld(t *testing.T) *world {
 		Domains:         domains,
 		Observer:        w,
 		Log:             slog.New(slog.DiscardHandler),
-		Incarnation:     func() string { return w.incarnation },
-		Now:             func() time.Time { return w.now },
+		Incarnation:     "first",
 		CertificateKeys: func(context.Context) (domain.Certificates, error) { return w.certificates, nil },
 		Peers:           w,
 		Groups:          &w.groups,
 		Dial:            w.dialFromLeader,
-		DNS: func() (zone.Client, error) {
-			resolver, err := domains.Resolver()
-			return zone.Client{Resolver: resolver, Forbidden: isForbidden}, err
-		},
 	})
 	domains.Publisher = w.Publisher
 	testkit.Must(domains.AddDomain(t.Context(), provider))

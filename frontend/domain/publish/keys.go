@@ -169,7 +169,7 @@ func (c *comparison) checkSecondaries(ctx context.Context, apex string) error {
 	if err != nil {
 		return err
 	}
-	client, err := c.cfg.DNS()
+	client, err := c.cfg.Domains.NewZoneClient()
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (c *comparison) checkSecondaries(ctx context.Context, apex string) error {
 			hash := hashKey(m.Name, key)
 			at, wasSeen := c.st.Keys.Usable[hash]
 			if !wasSeen || m.isChanged {
-				at = c.cfg.Now().Add(cached).UTC()
+				at = c.cfg.Groups.ClusterTime().Add(cached).UTC()
 			}
 			c.usable[hash] = at
 		}
@@ -222,7 +222,7 @@ func (p *Publisher) CheckDKIM(domain string, records []sign.Record) error {
 			return mailstore.NewError(mailstore.ErrConflict,
 				"the new keys do not sign yet, because not all name servers show %s; see altmail domain updates status", r.Name)
 		}
-		if wait := at.Sub(p.cfg.Now()); wait > 0 {
+		if wait := at.Sub(p.cfg.Groups.ClusterTime()); wait > 0 {
 			return mailstore.NewError(mailstore.ErrConflict,
 				"the new keys do not sign yet, because resolvers may have older answers; try again in %s",
 				wait.Truncate(time.Second)+time.Second)
@@ -243,5 +243,5 @@ func (p *Publisher) IsTLSAPending(ctx context.Context, digest []byte) (bool, err
 		return false, err
 	}
 	at, isShown := st.Keys.Usable[hashKey(st.formatTLSAName(), hex.EncodeToString(digest))]
-	return !isShown || p.cfg.Now().Before(at), nil
+	return !isShown || p.cfg.Groups.ClusterTime().Before(at), nil
 }

@@ -21,7 +21,6 @@ import (
 	"altmail.se/altmail/frontend/dns/update"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/domain/failover"
-	"altmail.se/altmail/frontend/domain/zone"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -54,15 +53,12 @@ type Config struct {
 	Log      *slog.Logger
 	Peers    cluster.Peers
 	Groups   cluster.Groups
-	// Incarnation returns the cluster's id, which changes with a restore or recovery.
-	Incarnation func() string
-	// Now returns the cluster's time, which is comparable between nodes.
-	Now func() time.Time
+	// Incarnation is the cluster's id, which changes with a restore or recovery.
+	Incarnation string
 	// CertificateKeys returns the keys for TLSA records.
 	CertificateKeys func(context.Context) (domain.Certificates, error)
-	// Dial connects to the primary, and DNS returns the client for the other name servers.
+	// Dial connects to the primary.
 	Dial update.Dialer
-	DNS  func() (zone.Client, error)
 }
 
 // Publisher is one node's part in the updates. It is safe for concurrent use.
@@ -146,7 +142,7 @@ func (p *Publisher) explainPause(st state) string {
 	switch {
 	case !st.Primary.IsValid():
 		return ""
-	case st.Incarnation != p.cfg.Incarnation():
+	case st.Incarnation != p.cfg.Incarnation:
 		return "the cluster was restored or recovered, and a former node may still run"
 	case st.Domain != provider.Domain || st.MailHost != provider.MailHost:
 		return "provider.domain or provider.mail_host has changed"

@@ -113,7 +113,7 @@ func TestLeaderMissesPrimary(t *testing.T) {
 	w.isCutOff = false
 	w.groups.Nodes = nil
 	testkit.NoError(t, w.stepAddresses())
-	w.incarnation = "restored"
+	w.cfg.Incarnation = "restored"
 	_, err = w.serveRelay(t.Context(), cluster.NodeID{2}, nil)
 	w.expectError(err, "paused")
 }
@@ -148,7 +148,7 @@ func TestMisbehavingPrimary(t *testing.T) {
 func TestPause(t *testing.T) {
 	w := newWorld(t)
 	for _, change := range []func(){
-		func() { w.incarnation = "restored" },
+		func() { w.cfg.Incarnation = "restored" },
 		func() { w.provider.MailHost = "post." + provider },
 	} {
 		change()

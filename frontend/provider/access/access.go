@@ -49,14 +49,12 @@ type Service struct {
 
 	// Auth checks passwords.
 	Auth sasl.Authenticator
-	// Now returns the cluster's time.
-	Now func() time.Time
 
 	heldChecked sync.Map // by account, when ReleaseNotice last looked for a notice
 }
 
 // New returns a Service for the cluster that the rules apply to.
-func New(rules *provision.Rules, auth sasl.Authenticator, now func() time.Time) *Service {
+func New(rules *provision.Rules, auth sasl.Authenticator) *Service {
 	return &Service{
 		Lookup:    rules.Lookup,
 		Commit:    rules.Commit,
@@ -69,9 +67,11 @@ func New(rules *provision.Rules, auth sasl.Authenticator, now func() time.Time) 
 		Accounts:  rules.Accounts,
 		SignUps:   rules.SignUps,
 		Auth:      auth,
-		Now:       now,
 	}
 }
+
+// Now returns the cluster's time.
+func (s *Service) Now() time.Time { return s.Lookup.ClusterTime() }
 
 // recordName names the account's record of this package. Frozen, as is its JSON.
 const recordName = "access"

@@ -16,7 +16,7 @@ import (
 
 func TestDescribeAccessKeepsToDays(t *testing.T) {
 	st := storetest.New(t)
-	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Now: st.Now}
+	s := &Service{Lookup: st.Lookup, Commit: st.Commit}
 	anna := st.Account("anna@example.org", "password")
 	noon := time.Date(2020, 3, 2, 12, 0, 0, 0, time.UTC)
 	err := commit.ChangeAccountRecord(t.Context(), st.Commit, anna.ID(), historyName, func(h *History) error {
@@ -40,7 +40,7 @@ func TestDescribeAccessKeepsToDays(t *testing.T) {
 // A preserved account keeps the logins that its history has no room for, one for each client and day.
 func TestPreservedAccountKeepsLogins(t *testing.T) {
 	st := storetest.New(t)
-	s := &Service{Lookup: st.Lookup, Commit: st.Commit, Now: st.Now}
+	s := &Service{Lookup: st.Lookup, Commit: st.Commit}
 	anna := st.Account("anna@example.org", "password")
 	recorder := &Recorder{s: s}
 	logIn := func(remote string, at time.Time) {

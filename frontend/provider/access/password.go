@@ -161,7 +161,7 @@ func (s *Service) checkLink(ctx context.Context, u *User) error {
 // to it. A token's link ends with the token (H31).
 func (s *Service) checkIssuer(ctx context.Context, u *User) error {
 	by := u.record.Issuer
-	valid, err := token.Table{Lookup: s.Lookup, Now: s.Now}.IsValid(ctx, by.Token)
+	valid, err := token.Table{Lookup: s.Lookup}.IsValid(ctx, by.Token)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func (c stalledClient) Write(p []byte) (int, error) {
 func TestStalledDownloadsLeaveRoom(t *testing.T) {
 	st := storetest.New(t)
 	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit})
-	s := New(rules, access.New(rules, nil, st.Now), fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler)))
+	s := New(rules, access.New(rules, nil), fairshare.New(fairshare.LocalMachine(), nil, slog.New(slog.DiscardHandler)))
 	s.Audit = st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
 	release := make(chan struct{})
 	var started, ended sync.WaitGroup

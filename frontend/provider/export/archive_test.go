@@ -32,7 +32,7 @@ func (hook hookedWriter) Write(p []byte) (int, error) { hook(); return len(p), n
 func TestWriteArchive(t *testing.T) {
 	st, ctx := storetest.New(t), t.Context()
 	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})})
-	s := New(rules, access.New(rules, nil, st.Now), nil)
+	s := New(rules, access.New(rules, nil), nil)
 	anna, bo := st.Account("anna@example.org", "pw"), st.Account("bo@example.org", "pw")
 	fill := func(name string, n int, text string) mailstore.MailboxID {
 		box, err := st.Commit.Create(ctx, anna, name, 0)

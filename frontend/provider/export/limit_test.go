@@ -34,7 +34,7 @@ func newExportFixture(t *testing.T) *exportFixture {
 	st := storetest.NewWith(t, storetest.Options{TraceFor: func() time.Duration { return time.Hour }})
 	log := st.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: st.Ring})
 	rules := provision.New(provision.Config{Lookup: st.Lookup, Commit: st.Commit, Audit: log})
-	s := New(rules, access.New(rules, nil, st.Now), nil)
+	s := New(rules, access.New(rules, nil), nil)
 	ctx, anna := t.Context(), st.Account("anna@example.org", "pw")
 	f := &exportFixture{t: t, service: s, account: anna}
 

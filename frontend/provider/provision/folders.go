@@ -164,25 +164,29 @@ func (c ExpiryChoice) isInForce(e lookup.Expiry) bool {
 
 // ExpiringFolder is a kind of mailbox whose messages can expire.
 type ExpiringFolder struct {
-	Use        mailstore.SpecialUse
-	Name       string
-	FindExpiry func(*lookup.FolderSettings) *lookup.Expiry
-	FindInPlan func(lookup.Plan) time.Duration
+	Use  mailstore.SpecialUse
+	Name string
+}
+
+// FindExpiry returns the folder's part of an account's settings.
+func (f ExpiringFolder) FindExpiry(settings *lookup.FolderSettings) *lookup.Expiry {
+	if f.Use == mailstore.UseJunk {
+		return &settings.Junk
+	}
+	return &settings.Trash
+}
+
+// FindInPlan returns the time after which a plan lets the folder's messages expire.
+func (f ExpiringFolder) FindInPlan(p lookup.Plan) time.Duration {
+	if f.Use == mailstore.UseJunk {
+		return p.ExpireJunk
+	}
+	return p.ExpireTrash
 }
 
 var (
-	trashFolder = ExpiringFolder{
-		Use:        mailstore.UseTrash,
-		Name:       "Trash",
-		FindExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Trash },
-		FindInPlan: func(p lookup.Plan) time.Duration { return p.ExpireTrash },
-	}
-	junkFolder = ExpiringFolder{
-		Use:        mailstore.UseJunk,
-		Name:       "Junk",
-		FindExpiry: func(f *lookup.FolderSettings) *lookup.Expiry { return &f.Junk },
-		FindInPlan: func(p lookup.Plan) time.Duration { return p.ExpireJunk },
-	}
+	trashFolder = ExpiringFolder{Use: mailstore.UseTrash, Name: "Trash"}
+	junkFolder  = ExpiringFolder{Use: mailstore.UseJunk, Name: "Junk"}
 	// ExpiringFolders lists Trash and Junk.
 	ExpiringFolders = []ExpiringFolder{trashFolder, junkFolder}
 )

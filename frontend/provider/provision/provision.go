@@ -8,11 +8,9 @@
 package provision
 
 import (
-	"context"
 	"log/slog"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/domain"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
@@ -48,8 +46,6 @@ type Config struct {
 	Sieve *delivery.Runner
 	Keys  *sign.Keys
 	Queue *queue.Runner
-	// Alert mails the operator at Policy.Contact, once for each op. It is needed if there is one.
-	Alert func(ctx context.Context, op cluster.OpID, contact, subject, text string) error
 }
 
 // Rules holds the rules of a cluster by subject. Each uses only those before it, and is safe for
@@ -90,7 +86,6 @@ func New(c Config) *Rules {
 		Sieve:    c.Sieve,
 		Keys:     c.Keys,
 		Queue:    c.Queue,
-		Alert:    c.Alert,
 		Settings: r.Settings,
 	}
 	r.Plans = &Plans{Lookup: c.Lookup, Commit: c.Commit, Settings: r.Settings, Directory: r.Directory}

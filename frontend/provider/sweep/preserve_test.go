@@ -303,7 +303,7 @@ func TestPreservedLoginsEndWithThePreservation(t *testing.T) {
 }
 
 func (s *shop) newExporter() *export.Exporter {
-	return export.New(s.Rules, access.New(s.Rules, nil, s.Store.Now), nil)
+	return export.New(s.Rules, access.New(s.Rules, nil), nil)
 }
 
 func (s *shop) parseLimit(since string, metadataOnly bool) export.Limit {

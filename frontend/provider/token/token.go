@@ -63,7 +63,6 @@ func (t Token) isValid(now time.Time) bool { return t.Expires.IsZero() || now.Be
 type Table struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
-	Now    func() time.Time
 }
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
@@ -88,7 +87,7 @@ func (t Table) Add(
 		Name:    name,
 		Hash:    hash[:],
 		Scopes:  slices.Compact(slices.Sorted(slices.Values(scopes))),
-		Created: t.Now().UTC().Truncate(time.Second),
+		Created: t.Lookup.ClusterTime().UTC().Truncate(time.Second),
 	}
 	token.Domains, err = t.cleanDomains(ctx, domains, scopes)
 	if err != nil {
@@ -160,7 +159,7 @@ func (t Table) IsValid(ctx context.Context, id string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(all, func(token Token) bool { return token.ID() == id && token.isValid(t.Now()) }), nil
+	return slices.ContainsFunc(all, func(token Token) bool { return token.ID() == id && token.isValid(t.Lookup.ClusterTime()) }), nil
 }
 
 // Find returns the token of a secret, or ErrUnknown. While logins are closed it returns
@@ -178,7 +177,7 @@ func (t Table) Find(ctx context.Context, secret string) (Token, error) {
 	}
 	hash := sha256.Sum256([]byte(secret))
 	for _, token := range all {
-		if subtle.ConstantTimeCompare(token.Hash, hash[:]) == 1 && token.isValid(t.Now()) {
+		if subtle.ConstantTimeCompare(token.Hash, hash[:]) == 1 && token.isValid(t.Lookup.ClusterTime()) {
 			return token, nil
 		}
 	}

@@ -32,8 +32,9 @@ const (
 
 // Config connects a Reporter to its node.
 type Config struct {
-	Store domaintable.Store
-	Log   *slog.Logger
+	Store  domaintable.Store
+	Groups cluster.Groups
+	Log    *slog.Logger
 	// Cluster names the cluster's incarnation. Counts of another one are discarded.
 	Cluster string
 	// Leader reports whether this node should send the reports.
@@ -41,8 +42,6 @@ type Config struct {
 	// Send is Outbox.SendReport. It must queue a message only
 	// once if op is repeated within a day.
 	Send func(ctx context.Context, op cluster.OpID, from, to string, message []byte) error
-	// Now is the clock. Default: time.Now.
-	Now func() time.Time
 }
 
 // Row is a line of a report. It is stored as JSON.
@@ -111,9 +110,6 @@ type Reporter[R Row] struct {
 
 // New returns a Reporter. The caller runs StepHourly as a job, and calls Flush at shutdown.
 func New[R Row](cfg Config, kind Kind[R]) *Reporter[R] {
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
 	return &Reporter[R]{
 		cfg:    cfg,
 		kind:   kind,
@@ -127,7 +123,7 @@ func dayOf(t time.Time) int64 { return t.Unix() / 86400 }
 
 // Count adds a row to a domain's report for today, in memory.
 func (r *Reporter[R]) Count(domain string, one R) {
-	r.addCounts(Subject{domain, dayOf(r.cfg.Now())}, one)
+	r.addCounts(Subject{domain, dayOf(r.cfg.Groups.ClusterTime())}, one)
 }
 
 func (r *Reporter[R]) addCounts(of Subject, more ...R) {
@@ -166,7 +162,7 @@ func (r *Reporter[R]) StepHourly(ctx context.Context) (job.Result, error) {
 }
 
 func (r *Reporter[R]) findNextHour() time.Time {
-	now := r.cfg.Now()
+	now := r.cfg.Groups.ClusterTime()
 	next := now.Add(-r.offset).Truncate(time.Hour).Add(time.Hour + r.offset)
 	return time.Now().Add(next.Sub(now))
 }
@@ -272,7 +268,7 @@ func (r *Reporter[R]) expireCounts(s *sums[R]) {
 	if s.Cluster != r.cfg.Cluster {
 		*s = sums[R]{Cluster: r.cfg.Cluster}
 	}
-	yesterday := dayOf(r.cfg.Now()) - 1
+	yesterday := dayOf(r.cfg.Groups.ClusterTime()) - 1
 	s.Tallies = slices.DeleteFunc(s.Tallies, func(t Tally[R]) bool { return t.Day < yesterday })
 }
 

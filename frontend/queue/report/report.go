@@ -65,7 +65,7 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 // closeDay returns the tallies of a shard that are due. It first closes their day, which fixes
 // the content of the reports for every later leader.
 func (r *Reporter[R]) closeDay(ctx context.Context, i int) ([]Tally[R], error) {
-	day := dayOf(r.cfg.Now().Add(-reportHour*time.Hour)) - 1
+	day := dayOf(r.cfg.Groups.ClusterTime().Add(-reportHour*time.Hour)) - 1
 	isDue := func(t Tally[R]) bool { return t.Day <= day }
 	shard, err := r.table.Read(i)
 	if err != nil {
@@ -207,7 +207,7 @@ func (r *Reporter[R]) buildMessage(l Letter, s Subject, op cluster.OpID, from, t
 		From:      "<" + from + ">",
 		To:        "<" + to + ">",
 		Subject:   fmt.Sprintf("Report Domain: %s Submitter: %s Report-ID: <%s>", s.Domain, sender, s.ID(from)),
-		Date:      r.cfg.Now().UTC(),
+		Date:      r.cfg.Groups.ClusterTime().UTC(),
 		MessageID: fmt.Sprintf("%s.%x@%s", r.kind.Name, op, sender),
 	}
 	for _, field := range l.Fields {

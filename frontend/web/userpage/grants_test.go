@@ -199,7 +199,7 @@ func TestFailedAttemptsDoNotUseUpMailsAboutGrants(t *testing.T) {
 	s.logIn(anna).post("apps/add", "name", "phone", "scope", "imap", "password", password)
 	a := s.open(anna)
 	// A new service does not wait for its next check.
-	release := func() { access.New(s.rules, nil, s.Now).ReleaseNotice(a.ID()) }
+	release := func() { access.New(s.rules, nil).ReleaseNotice(a.ID()) }
 	s.Solo(a.Group()).Before(func(cluster.Proposal) error { return errors.New("seeded") })
 	for range 25 {
 		release()

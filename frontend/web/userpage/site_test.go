@@ -75,7 +75,7 @@ func newSite(t *testing.T) *site {
 		return provision.Policy{Aliases: 5, ImportsPerDay: 2, UndoClose: time.Hour, Reservation: time.Hour, Provider: s.provider, Page: "https://example.org" + Path}
 	}
 	s.rules = provision.New(cfg)
-	s.access = access.New(s.rules, testkit.Must(auth.New(s.Lookup, 2, nil, log)), s.Now)
+	s.access = access.New(s.rules, testkit.Must(auth.New(s.Lookup, 2, nil, log)))
 	s.exporter = export.New(s.rules, s.access, nil)
 	s.Commit.OnGrant = s.access.AnnounceGrants
 	s.Commit.OnMail = s.access.ReleaseNotice

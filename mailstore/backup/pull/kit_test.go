@@ -137,7 +137,7 @@ func newKit(t testing.TB) *kit {
 			}
 			return nil
 		},
-		Now: k.Now, Complete: func(cluster.GroupID) bool { return true }, Directory: k.Directory(), Log: slog.New(slog.DiscardHandler),
+		Directory: k.Directory(), Log: slog.New(slog.DiscardHandler),
 	})
 	t.Cleanup(func() {
 		if err := k.server.Close(); err != nil {
@@ -172,6 +172,8 @@ func (b bodies) Verify(ctx context.Context, g cluster.GroupID, id cluster.BodyID
 func (b bodies) Download(ctx context.Context, g cluster.GroupID, id cluster.BodyID) ([]byte, error) {
 	return b.k.Offload.Download(ctx, g, id)
 }
+
+func (bodies) Complete(cluster.GroupID) bool { return true }
 
 // conn counts bytes and fails on demand.
 type conn struct {

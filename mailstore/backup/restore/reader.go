@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -291,6 +292,7 @@ type still struct{}
 func (still) Group(cluster.GroupID) (cluster.Group, bool) { return still{}, true }
 func (still) Mail() []cluster.GroupID                     { return nil }
 func (still) Others(cluster.GroupID) []cluster.NodeID     { return nil }
+func (still) ClusterTime() time.Time                      { return time.Now() }
 func (still) Voters(cluster.GroupID) cluster.Voters       { return cluster.Voters{} }
 func (still) ID() cluster.GroupID                         { return cluster.Directory }
 func (still) ReadIndex(context.Context) error             { return nil }

@@ -30,8 +30,6 @@ type PullLog struct {
 	Commit *commit.Writer
 	Groups cluster.Groups
 	Log    *slog.Logger
-	// Now returns the cluster's time, which ignores clock jumps (H21).
-	Now func() time.Time
 }
 
 // BeginPeriod is a step that repeats until the cluster has stored the time from which it counts
@@ -57,7 +55,7 @@ func (l *PullLog) tryBeginPeriod(ctx context.Context) (begun bool, err error) {
 	}
 	err = commit.ChangeRecord(ctx, l.Commit, grant.PullsRecord, func(p *grant.Pulls) error {
 		if p.Since == 0 {
-			p.Since = l.Now().Unix()
+			p.Since = l.Groups.ClusterTime().Unix()
 		}
 		return nil
 	})
@@ -69,7 +67,7 @@ func (l *PullLog) notePull(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	err := commit.ChangeRecord(ctx, l.Commit, grant.PullsRecord, func(p *grant.Pulls) error {
-		p.Note(name, l.Now())
+		p.Note(name, l.Groups.ClusterTime())
 		return nil
 	})
 	if err != nil {
@@ -81,7 +79,7 @@ func (l *PullLog) notePull(ctx context.Context, name string) {
 // beginning of the period.
 func (l *PullLog) ReadAge() (age time.Duration, isPulled bool, err error) {
 	p, err := lookup.ReadRecord[grant.Pulls](l.Lookup, grant.PullsRecord)
-	return p.Age(l.Now()), len(p.Last) > 0, err
+	return p.Age(l.Groups.ClusterTime()), len(p.Last) > 0, err
 }
 
 // ListAgeWarnings returns a line of cluster status if the result of ReadAge exceeds a limit. A limit

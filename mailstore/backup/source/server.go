@@ -50,6 +50,7 @@ type Bodies interface {
 	Open(group cluster.GroupID, id cluster.BodyID) (*body.Handle, error)
 	Verify(ctx context.Context, group cluster.GroupID, id cluster.BodyID) error
 	Download(ctx context.Context, group cluster.GroupID, id cluster.BodyID) ([]byte, error)
+	Complete(group cluster.GroupID) bool
 }
 
 // Ring is the part of *keyring.Ring that this package uses.
@@ -74,7 +75,6 @@ type Config struct {
 	// FindBody returns a body if the state refers to it, wherever it is. An offloaded body never
 	// counts as gone (O7).
 	FindBody func(cluster.GroupID, cluster.BodyID) (b state.Body, found bool, err error)
-	Complete func(cluster.GroupID) bool
 	// Entries reads a group's log, as group.Group.Entries does. If it is nil, no logs are
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error
@@ -88,8 +88,6 @@ type Config struct {
 	// Pulls, if set, records that the holder of a grant has completed a snapshot.
 	Pulls *PullLog
 	Log   *slog.Logger
-	// Now is the clock. Default: time.Now.
-	Now func() time.Time
 }
 
 // Server serves pullers. It is safe for concurrent use.
@@ -117,9 +115,6 @@ type Stats struct {
 
 // New returns a Server. Close it.
 func New(c Config) *Server {
-	if c.Now == nil {
-		c.Now = time.Now
-	}
 	if c.Audit == nil {
 		c.Audit = func(context.Context, string, bool) error { return nil }
 	}
@@ -329,7 +324,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.Ba
 		if x, ok := s.c.Groups.Group(g); ok && x.IsLeader() {
 			st.Leads++
 		}
-		if g != cluster.Directory && !s.c.Complete(g) {
+		if g != cluster.Directory && !s.c.Bodies.Complete(g) {
 			st.Complete = false
 		}
 	}

@@ -85,7 +85,7 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Ba
 	if !ok {
 		return errors.New("the keyring has no index key")
 	}
-	x := &session{grant: *g, begun: s.c.Now(), now: s.c.Now}
+	x := &session{grant: *g, begun: s.c.Groups.ClusterTime(), now: s.c.Groups.ClusterTime}
 	x.sealer, err = wire.NewSealer(index, g.Recipients, to)
 	if err != nil {
 		return err
@@ -112,7 +112,7 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Ba
 		out.Groups = append(out.Groups, wire.Group{Group: uint32(p.id), Index: at})
 	}
 	// Use the end time, or the snapshot would hold changes later than its time.
-	x.pinned = s.c.Now()
+	x.pinned = s.c.Groups.ClusterTime()
 	x.advanced = x.begun
 
 	old, err := s.addSession(x)
@@ -440,7 +440,7 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 	if err := x.close(); err != nil {
 		return err
 	}
-	s.c.Log.Info("backup has its metadata", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
+	s.c.Log.Info("backup has its metadata", "grant", g.Name, "took", s.c.Groups.ClusterTime().Sub(x.begun))
 	return writeJSON(w, wire.Finished{
 		Core:      b,
 		Signature: repo.Sign(key, b),
@@ -495,7 +495,7 @@ func (s *Server) buildCore(x *session) (*repo.Core, error) {
 func (s *Server) confirmPull(w http.ResponseWriter, r *http.Request, g *grant.BackupGrant) error {
 	s.updateStats(func(t *Stats) {
 		t.Finished++
-		t.Last = s.c.Now()
+		t.Last = s.c.Groups.ClusterTime()
 	})
 	if s.c.Pulls != nil {
 		s.c.Pulls.notePull(r.Context(), g.Name)

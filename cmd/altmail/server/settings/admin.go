@@ -166,7 +166,7 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 	if support, ok := strings.CutPrefix(q.parsed.Provider.SupportURL, "mailto:"); ok {
 		out.Notes = append(out.Notes, m.listSupportNotes(ctx, support)...)
 	}
-	nodes, err := m.Members()
+	nodes, err := m.Members.Store.Nodes()
 	if err != nil {
 		return nil, err
 	}
@@ -275,7 +275,7 @@ func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *ad
 	defer cancel()
 	for {
 		out := &adminpb.ChangeSettingsResponse{}
-		for _, r := range m.Reports(ctx) {
+		for _, r := range m.Members.Reports(ctx) {
 			if r.Settings.Version < rec.Version {
 				out.Behind = append(out.Behind, r.Name)
 				continue
@@ -351,3 +351,6 @@ func (m *Manager) isUnknown(ctx context.Context, addr string) bool {
 	_, err = m.Directory.Route(ctx, local, domain, 0)
 	return smtp.IsUnknownAddress(err)
 }
+
+// MinNodes implements admin.Settings.
+func (m *Manager) MinNodes() int { return m.Current().Cluster.MinNodes }

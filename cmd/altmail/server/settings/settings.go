@@ -42,12 +42,10 @@ type state struct {
 
 // Manager holds the configuration in effect. Set its exported fields, then call Load, and run Step as a job.
 type Manager struct {
-	Lookup *lookup.Reader
-	Commit *commit.Writer
-	Audit  *audit.Log
-	// Reports returns the reports of the members that answer.
-	Reports func(context.Context) map[cluster.NodeID]member.NodeReport
-	Members func() ([]member.Node, error)
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Audit   *audit.Log
+	Members *member.Manager
 	// Directory finds out whether an address exists, and Courier whether it would miss alerts.
 	Directory smtp.Directory
 	Courier   *alert.Courier

@@ -1,7 +1,6 @@
 package settings
 
 import (
-	"context"
 	"log/slog"
 	"maps"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -27,8 +27,7 @@ func newManager(t *testing.T, store *storetest.Stack) *Manager {
 	file.Name, file.DataDir, file.Cluster.Advertise = "n1", "/d", "h:1"
 	m := New(file)
 	m.Lookup, m.Commit, m.Log = store.Lookup, store.Commit, slog.New(slog.DiscardHandler)
-	m.Reports = func(context.Context) map[cluster.NodeID]member.NodeReport { return nil }
-	m.Members = func() ([]member.Node, error) { return nil, nil }
+	m.Members = &member.Manager{Config: member.Config{Store: members.New(store, store.Directory())}}
 	return m
 }
 

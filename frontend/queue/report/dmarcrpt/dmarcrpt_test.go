@@ -47,7 +47,8 @@ func TestOneReportFromAllNodes(t *testing.T) {
 	ops, queued := map[cluster.OpID]bool{}, map[string][]byte{}
 	node := func() *Reporter {
 		return New(report.Config{
-			Store: store, Log: slog.New(slog.DiscardHandler), Cluster: "first", Now: func() time.Time { return now },
+			Store: store, Log: slog.New(slog.DiscardHandler), Cluster: "first",
+			Groups: &storetest.Neighbors{Clock: func() time.Time { return now }},
 			Leader: func() bool { return true }, Send: func(_ context.Context, op cluster.OpID, _, to string, message []byte) error {
 				ops[op], queued[to] = true, message
 				return nil

@@ -75,7 +75,7 @@ func (w *world) node(leader bool) *Reporter {
 			}
 			return w.sendErr
 		},
-		Now: func() time.Time { return w.now },
+		Groups: &storetest.Neighbors{Clock: func() time.Time { return w.now }},
 	}})
 }
 
@@ -253,7 +253,7 @@ func TestUpload(t *testing.T) {
 func TestRunStepsEveryHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var hours []int
-		r := New(Config{Config: report.Config{Leader: func() bool {
+		r := New(Config{Config: report.Config{Groups: &storetest.Neighbors{Clock: time.Now}, Leader: func() bool {
 			if now := time.Now().UTC(); now.Minute() >= 1 && now.Minute() <= 11 {
 				hours = append(hours, now.Hour())
 			}
