@@ -36,6 +36,7 @@ var actions = []action{
 	{"deliver", 22, (*run).deliverMail, (*account).isOpen, 0},
 	{"group address", 2, (*run).changeGroup, (*account).isOpen, 0},
 	{"deliver to group", 4, (*run).deliverToGroup, (*account).isOpen, 0},
+	{"forward", 3, (*run).forwardMail, (*account).takesAllMail, whole},
 	{"submit", 4, (*run).submitMail, (*account).canChange, 0},
 	{"append", 8, (*run).appendMail, (*account).canChange, 0},
 	{"copy", 4, (*run).copyMail, (*account).hasMail, 0},

@@ -162,6 +162,7 @@ func (a *account) canChange() bool   { return a.canLogIn() && a.step < stepReadO
 func (a *account) hasMail() bool     { return a.canLogIn() && a.countVisible() > 0 }
 func (a *account) hasHidden() bool   { return a.countMail(message.isHidden) > 0 }
 
+func (a *account) takesAllMail() bool  { return a.canChange() && a.quota == 0 }
 func (a *account) hasPaidStripe() bool { return a.knownEvents > 0 }
 func (a *account) hasPayments() bool   { return len(a.payments) > 0 }
 func (a *account) isRenewing() bool    { return a.renews }
