@@ -100,10 +100,12 @@ func TestKeptForAbsent(t *testing.T) {
 	for i := range big {
 		big[i] = 'x'
 	}
+	written := 0
 	write := func(n int) {
 		l := w.leader()
-		for i := range n {
-			l.proposeOK("append k%d %s", i%7, big)
+		for range n {
+			written++
+			l.proposeOK("set k%d %s", written, big) // an append would hash all former entries again
 		}
 	}
 	trim := func(o *testNode) uint64 {

@@ -44,6 +44,7 @@ func TestReadReleases(t *testing.T) {
 	commands["samemail"] = cmdSameMail
 	for _, archive := range archives {
 		t.Run(filepath.Base(archive), func(t *testing.T) {
+			t.Parallel() // otherwise the script waits for all other tests, and the next one for it
 			testscript.Run(t, testscript.Params{
 				Files: []string{filepath.Join(releasesDir, "read.txtar")},
 				Cmds:  commands,

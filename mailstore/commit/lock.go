@@ -177,7 +177,11 @@ func (w *Writer) readCredentials(ctx context.Context, id mailstore.AccountID) (*
 func (w *Writer) makeLockCredential(
 	a *lookup.Account, k *keyring.LockKey, password, byCode []byte,
 ) (*commandpb.Credential, error) {
-	v, err := passwd.NewLockVerifier(password)
+	newVerifier := passwd.NewLockVerifier
+	if w.cfg.WeakLocks {
+		newVerifier = passwd.NewVerifier
+	}
+	v, err := newVerifier(password)
 	if err != nil {
 		return nil, err
 	}

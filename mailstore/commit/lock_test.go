@@ -435,3 +435,16 @@ func TestLockTooOften(t *testing.T) {
 	}
 	l.reads(l.s.Open(l.id), nil)
 }
+
+// The other tests have weak locks. In a node, a guess at a lock's password takes 600,000 rounds.
+func TestLockHasStrongPassword(t *testing.T) {
+	s := storetest.NewWith(t, storetest.Options{StrongLocks: true})
+	id := s.AddAccount("anna@example.org", "first secret")
+	_, _, err := s.Commit.LockAccount(t.Context(), id, []byte("first secret"))
+	testkit.NoError(t, err)
+	login, err := s.Lookup.Login(t.Context(), "anna@example.org")
+	testkit.NoError(t, err)
+	if len(login.Verifiers) != 1 || !strings.HasPrefix(login.Verifiers[0].Encode(), "SCRAM-SHA-256$600000:") {
+		t.Errorf("the account's %d verifiers are not one of 600,000 rounds", len(login.Verifiers))
+	}
+}

@@ -63,6 +63,9 @@ type Config struct {
 	TraceFor func() time.Duration
 	// NodeName is the name of this node in the trace.
 	NodeName string
+	// WeakLocks gives the password of a lock only the rounds of an ordinary one. It is for tests, in
+	// which deriving keys would take most of the time.
+	WeakLocks bool
 	// Now is the clock. Default: time.Now.
 	Now func() time.Time
 }

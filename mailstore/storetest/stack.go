@@ -77,6 +77,8 @@ type Options struct {
 	Admit func(command []byte) error
 	// TraceFor is commit.Config's.
 	TraceFor func() time.Duration
+	// StrongLocks turns commit.Config's WeakLocks off, as it is in a node.
+	StrongLocks bool
 	// Bodies wraps the body store used for reads.
 	Bodies func(lookup.Bodies) lookup.Bodies
 	// Accounts is lookup.Config's.
@@ -159,6 +161,7 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		TraceFor:       opts.TraceFor,
 		NodeName:       "node",
 		Admit:          opts.Admit,
+		WeakLocks:      !opts.StrongLocks,
 	})
 	for _, g := range s.groups {
 		g.admit = opts.Admit
