@@ -123,11 +123,11 @@ type menuSection struct {
 
 // ListMenu returns the pages of a user who is logged in.
 func (q *request) ListMenu() []menuSection {
-	menu := make([]menuSection, len(groupTitles))
+	menu := make([]menuSection, len(headingTitles))
 	for _, p := range pages {
 		if !p.public && !p.hidden {
-			menu[p.group].Title = groupTitles[p.group]
-			menu[p.group].Pages = append(menu[p.group].Pages, p)
+			menu[p.heading].Title = headingTitles[p.heading]
+			menu[p.heading].Pages = append(menu[p.heading].Pages, p)
 		}
 	}
 	return menu

@@ -4,9 +4,11 @@ import (
 	"archive/zip"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -139,6 +141,34 @@ func TestEveryRoute(t *testing.T) {
 	}
 	if owner.post("data/download", "password", password); !strings.Contains(owner.readBody(), "private mail") {
 		t.Errorf("Bo's own archive: %d", owner.status)
+	}
+}
+
+// The tests post to paths directly, so they would miss a form that leads nowhere.
+func TestEveryFormHasAnAction(t *testing.T) {
+	isKnown := map[string]bool{}
+	for _, p := range pages {
+		isKnown["get "+p.path] = true
+		for _, a := range p.actions {
+			isKnown["post "+a.path] = true
+		}
+	}
+	form := regexp.MustCompile(`<form [^>]*action="` + Path + `([^"]*)"[^>]*>`)
+	forms := 0
+	for _, name := range testkit.Must(fs.Glob(files, "templates/*")) {
+		for _, m := range form.FindAllStringSubmatch(string(testkit.Must(files.ReadFile(name))), -1) {
+			forms++
+			method := "get"
+			if strings.Contains(m[0], `method="post"`) {
+				method = "post"
+			}
+			if !isKnown[method+" "+m[1]] {
+				t.Errorf("%s: the table of pages has nothing for %s", name, m[0])
+			}
+		}
+	}
+	if forms == 0 {
+		t.Error("found no form")
 	}
 }
 
