@@ -23,6 +23,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/namespace"
 	"altmail.se/altmail/cluster/testkit"
 )
 
@@ -49,13 +50,20 @@ var pageTitles = []string{
 
 // TestUserPage lets strangers sign up and pay. Then invited users start in each browser at a node that is then killed.
 func TestUserPage(t *testing.T) {
-	need(t, "chromium", "w3m", "tmux")
+	need(t, "chromium", "w3m", "tmux", "unshare", "ip")
+	// The build may download modules, which it cannot do in the namespace.
+	bin, err := lab.Build(t.Context(), t.TempDir())
+	testkit.NoError(t, err)
+	t.Setenv("ALTMAIL_BIN", bin)
+	// Chromium ends a page load with ERR_NETWORK_CHANGED, even one from loopback, when the machine gets or
+	// loses any address. The simulated networks of other tests add and remove addresses all the time.
+	if !namespace.Enter(t) {
+		return
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), playTime)
 	defer cancel()
 	dir := t.TempDir()
 	s := &seat{T: t, ctx: ctx, dir: t.TempDir(), h: new(house), cl: client{name: "w3m"}}
-	bin, err := lab.Build(ctx, dir)
-	testkit.NoError(t, err)
 	c, err := lab.StartDemo(ctx, bin, dir+"/demo", 3, "--signup")
 	testkit.NoError(t, err)
 	defer func() { testkit.NoError(t, c.Stop()) }()
