@@ -379,6 +379,11 @@ func TestPipelineMatchesOneByOne(t *testing.T) {
 					// .SILENT may omit a MODSEQ that is outdated, and send flags after SUBSCRIBE.
 					return strings.Contains(commands[j], "SILENT") && (subscribed || !strings.Contains(l, "FLAGS ("))
 				})
+				// The quota is checked before the upload if that is possible, and the flags after it. So an
+				// APPEND with both faults may get either refusal.
+				if strings.Contains(commands[j], `\Wrong`) && strings.HasPrefix(a.tagged, "NO [OVERQUOTA]") {
+					a.tagged = "BAD No such system flag"
+				}
 				transcripts[i] = append(transcripts[i], fmt.Sprintf("%q: %s %s", commands[j], lines, a.tagged))
 			}
 			transcripts[i] = append(transcripts[i], strings.Join(bodies, "\n"))
