@@ -54,10 +54,11 @@ func TestUpgradeFromRelease(t *testing.T) {
 	var stopClients func()
 	u.clients, stopClients = l.startClients()
 	u.clients.awaitTraffic(nodes...)
+	// Snapshots have their time in whole seconds, so this must lie well between the first and the next.
+	betweenSnapshots := time.Now()
 	u.awaitOffloading()
 	u.verify()
 
-	prepared := time.Now()
 	l.play(u.guide.section(t, "1. Prepare"))
 	lastOldSnapshot := u.pullFrom("node1")
 
@@ -77,7 +78,7 @@ func TestUpgradeFromRelease(t *testing.T) {
 	u.pullFrom("node3")
 	u.pullFrom("node2")
 	// This removes the snapshot with deleted mail, whose body the new version leaves in the repository.
-	l.run("backup", fmt.Sprintf("runuser -u altmail -- altmail backup prune %s --max-unused 50%% --keep-within %.0fs", repository, time.Since(prepared).Seconds()))
+	l.run("backup", fmt.Sprintf("runuser -u altmail -- altmail backup prune %s --max-unused 50%% --keep-within %.0fs", repository, time.Since(betweenSnapshots).Seconds()))
 	l.check("backup", "test -s /srv/altmail-backup/unused")
 	u.awaitOffloading()
 	u.checkLevel(oldLevel)
