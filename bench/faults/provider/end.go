@@ -150,13 +150,13 @@ func (r *run) verifySurvivors() error {
 }
 
 // countBodies returns how many bodies the accounts need at most. Copies of a message share one within
-// a mail group.
+// a mail group. A forwarded copy has further header fields, and so a body of its own.
 func (r *run) countBodies() (int, error) {
 	postmaster, err := r.showAccount(&account{address: r.cluster.Account.Address})
 	if err != nil {
 		return 0, err
 	}
-	notices := postmaster.UsedMessages
+	unshared := postmaster.UsedMessages
 	type body struct {
 		group int
 		name  string
@@ -172,14 +172,14 @@ func (r *run) countBodies() (int, error) {
 			return 0, err
 		}
 		for _, subject := range subjects {
-			if isNotice(subject) {
-				notices++
+			if isNotice(subject) || slices.Contains(r.forwarded, subject) {
+				unshared++
 			} else {
 				bodies[body{shown.Group, subject}] = true
 			}
 		}
 	}
-	return notices + len(bodies), nil
+	return unshared + len(bodies), nil
 }
 
 // verifyBucket waits until the cluster and its folder in the bucket hold no body of deleted mail.

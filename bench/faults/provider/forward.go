@@ -61,6 +61,7 @@ func (r *run) deliverDuringKill(address string, reached ...*account) error {
 	var errs []error
 	for _, n := range nodes {
 		name, raw := r.composeMail(stranger)
+		r.forwarded = append(r.forwarded, name)
 		o, err := r.judgeAnswer(client.Deliver(n.SMTP, false, stranger, []string{address}, raw, patience)[0].Err, "")
 		errs = append(errs, err)
 		for _, a := range reached {

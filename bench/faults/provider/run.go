@@ -92,6 +92,8 @@ type run struct {
 	offset  time.Duration     // of the nodes' clocks
 	payers  map[string]*payer // by customer
 
+	forwarded []string // the names of the messages that went to an address with a forward
+
 	attached      bool // the cluster has a bucket
 	storeDown     bool
 	webhookBroken bool
