@@ -142,14 +142,15 @@ func (m *model) findAccount(customer string) *account {
 	return nil
 }
 
-// holdsBody reports whether any account certainly has a message: visible, hidden or preserved.
-func (m *model) holdsBody(name string) bool {
+// holdsBody reports whether one of the accounts that count certainly has a message: visible, hidden or
+// preserved.
+func (m *model) holdsBody(name string, counts func(*account) bool) bool {
 	for _, a := range m.listLiving() {
-		if a.countMail(func(m message) bool { return m.name == name && !m.unsure }) > 0 {
+		if counts(a) && a.countMail(func(m message) bool { return m.name == name && !m.unsure }) > 0 {
 			return true
 		}
 	}
-	return slices.ContainsFunc(m.accounts, func(a *account) bool { return slices.Contains(a.kept, name) })
+	return slices.ContainsFunc(m.accounts, func(a *account) bool { return counts(a) && slices.Contains(a.kept, name) })
 }
 
 func (a *account) isClosed() bool    { return a.closedBy != "" }

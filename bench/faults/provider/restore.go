@@ -107,7 +107,7 @@ func (r *run) pullBackup(*account) error {
 	r.noteStep("snapshot %.8s, logs since %q", pulled.Snapshot, pulled.LogsSince)
 	if pulled.LogsSince != "" {
 		for _, moment := range b.pending {
-			isIncomplete := moment.model.doubtUncopied(b.snapshots[len(b.snapshots)-1].model, r.model)
+			isIncomplete := moment.model.doubtUncopied(b.snapshots[len(b.snapshots)-1].model, r.model, r.forwarded)
 			if isIncomplete {
 				b.incomplete = append(b.incomplete, moment)
 			} else {
@@ -121,17 +121,20 @@ func (r *run) pullBackup(*account) error {
 }
 
 // doubtUncopied records that mail that both arrived and was deleted between two snapshots is in no
-// backup. It reports whether there is such mail.
-func (m *model) doubtUncopied(before, after *model) bool {
+// backup. It reports whether there is such mail. Accounts share the body of a message, unless it is
+// among the forwarded ones.
+func (m *model) doubtUncopied(before, after *model, forwarded []string) bool {
+	isCopied := func(a *account, name string) bool {
+		sharesBody := func(b *account) bool { return b.customer == a.customer || !slices.Contains(forwarded, name) }
+		return before.holdsBody(name, sharesBody) || after.holdsBody(name, sharesBody)
+	}
 	found := false
 	for _, a := range m.accounts {
-		a.kept = slices.DeleteFunc(a.kept, func(name string) bool {
-			return !before.holdsBody(name) && !after.holdsBody(name)
-		})
+		a.kept = slices.DeleteFunc(a.kept, func(name string) bool { return !isCopied(a, name) })
 	}
 	for _, a := range m.listLiving() {
 		for i, message := range a.mail {
-			if !message.unsure && !before.holdsBody(message.name) && !after.holdsBody(message.name) {
+			if !message.unsure && !isCopied(a, message.name) {
 				a.mail[i].unsure = true
 				found = true
 			}
